@@ -6,11 +6,14 @@ mod build;
 mod cert;
 mod changes;
 mod compose;
+mod compose_more;
 mod compose_run;
 mod containers;
 mod dns;
+mod docker_words;
 pub(crate) mod etcd;
 mod groups;
+mod hosts;
 mod keys;
 mod notices;
 mod operations;
@@ -40,16 +43,21 @@ pub(crate) use compose::{
     ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs,
     ComposePsArgs, ComposePullArgs, ConfigArgs, CreateArgs, DownArgs, MakingArgs, ProjectsArgs, UpArgs,
 };
+pub(crate) use compose_more::{
+    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs,
+    ScaleArgs,
+};
 pub(crate) use compose_run::{ComposeExecArgs, ComposeRunArgs};
 pub(crate) use containers::{
     ImagesArgs, ImportArgs, InspectArgs, KillArgs, PsArgs, RestartArgs, RmiArgs, RunArgs, StopArgs,
 };
 pub(crate) use dns::DnsFlags;
 pub(crate) use groups::{
-    ContainerArgs, ContainerCommand, ImageArgs, ImageCommand, ListArgs, MoreCommand, NamesArgs, NetworkArgs,
-    NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand, SystemPruneArgs,
-    VolumeArgs, VolumeCommand, VolumeCreateArgs,
+    ContainerArgs, ContainerCommand, ImageArgs, ImageCommand, InfoArgs, ListArgs, MoreCommand, NamesArgs,
+    NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand,
+    SystemPruneArgs, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
+pub(crate) use hosts::{ClusterCommand, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs};
 pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportWords, LockArgs, LookupArgs,
     LsArgs, MemberArgs, MemberCommand, MkArgs, PortChoice, RmArgs, RmdirArgs, SetArgs, StoreClient, TreeArgs,
@@ -62,7 +70,7 @@ pub(crate) use registry::{
     HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, PullArgs, PushArgs, SaveArgs, SearchArgs,
 };
 pub(crate) use run::MoreRunArgs;
-pub(crate) use servers::{DemoArgs, DevArgs, EngineArgs, EngineFlags, RegistryLayout, StoreArgs, StoreFlags};
+pub(crate) use servers::{DemoArgs, DevArgs, EngineArgs, EngineFlags, StoreArgs, StoreFlags};
 pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs, WaitArgs};
 pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 pub(crate) use template::{Owner, TemplateArgs, TemplatePair};
@@ -73,7 +81,7 @@ pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsF
 /// Berth keeps keys in a replicated store that speaks etcd's v2 API, runs containers behind the Docker Engine API, and
 /// registers every running container's address in the store under /services/NAME/PORT-PROTOCOL.
 ///
-/// Begin with `berth demo`, or run `berth dev` and use curl, etcdctl and docker on it.
+/// Begin with `berth demo`, or run `berth dev` and use curl, docker and, with ETCDCTL_API=2, etcdctl on it.
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 110)]
 pub(crate) struct Cli {
@@ -102,7 +110,7 @@ pub(crate) struct Global {
     /// Domain whose SRV records (_etcd-client._tcp) name the members, in place of --endpoints
     #[arg(long, global = true, value_name = "DOMAIN", help_heading = "Connections")]
     pub(crate) discovery_srv: Option<String>,
-    /// Server that is asked for the records; those of /etc/resolv.conf unless given
+    /// DNS server for the records; those of /etc/resolv.conf unless given
     #[arg(
         long,
         global = true,
@@ -189,6 +197,9 @@ pub(crate) enum Command {
     Proxy(Box<ProxyArgs>),
     Ambassador(Box<AmbassadorArgs>),
 
+    #[command(flatten)]
+    Cluster(ClusterCommand),
+
     Run(Box<RunArgs>),
     Compose(Box<ComposeArgs>),
     Ps(PsArgs),
@@ -238,9 +249,9 @@ pub(crate) enum Command {
     Cert(CertArgs),
 
     /// Print the versions of client, engine and store
-    Version,
+    Version(InfoArgs),
     /// Print the state of the engine
-    Info,
+    Info(InfoArgs),
     /// Print a completion script for a shell
     ///
     /// For bash: `berth completion bash > /etc/bash_completion.d/berth`
@@ -260,6 +271,44 @@ mod tests {
     #[test]
     fn the_words_are_consistent() {
         Cli::command().debug_assert();
+    }
+
+    /// Flags that client commands have, too, or that docker names otherwise.
+    const OTHER_VARIABLES: [&str; 11] = [
+        "ca-file=ETCDCTL_CA_FILE",
+        "cert-file=ETCDCTL_CERT_FILE",
+        "dial-timeout=BERTH_PROXY_DIAL_TIMEOUT",
+        "failure-wait=BERTH_PROXY_FAILURE_WAIT",
+        "key-file=ETCDCTL_KEY_FILE",
+        "read-only=BERTH_PROXY_READ_ONLY",
+        "read-timeout=BERTH_PROXY_READ_TIMEOUT",
+        "refresh-interval=BERTH_PROXY_REFRESH_INTERVAL",
+        "tlscertpath=BERTH_CERT_PATH",
+        "username=ETCDCTL_USERNAME",
+        "write-timeout=BERTH_PROXY_WRITE_TIMEOUT",
+    ];
+
+    fn variables(command: &clap::Command, found: &mut std::collections::BTreeSet<String>) {
+        for flag in command.get_arguments() {
+            let (long, variable) = (flag.get_long().unwrap_or_default(), flag.get_env());
+            let Some(variable) = variable.map(|name| name.to_string_lossy()) else {
+                continue;
+            };
+            let plain = |text: &str| text.to_ascii_uppercase().replace(['-', '_'], "");
+            if plain(&variable) != plain(&format!("BERTH_{long}")) {
+                found.insert(format!("{long}={variable}"));
+            }
+        }
+        for command in command.get_subcommands() {
+            variables(command, found);
+        }
+    }
+
+    #[test]
+    fn variables_have_the_names_of_their_flags() {
+        let mut found = std::collections::BTreeSet::new();
+        variables(&Cli::command(), &mut found);
+        assert_eq!(found.into_iter().collect::<Vec<_>>(), OTHER_VARIABLES);
     }
 
     #[test]

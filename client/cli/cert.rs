@@ -92,7 +92,7 @@ fn create(path: &Path, text: &str) -> anyhow::Result<()> {
         .open(path);
     let mut file = match made {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            bail!("{} is there already, and is not written over", path.display())
+            bail!("{} is there already, and is not overwritten", path.display())
         }
         made => made.with_context(|| format!("cannot make {}", path.display()))?,
     };

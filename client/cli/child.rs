@@ -1,52 +1,252 @@
-//! A command that runs as a child while something is held for it.
+//! A command that runs while something is held for it: a lock, or the keys of a service.
+//!
+//! ```text
+//! shell ─── berth lock ─── guard ─── command ─── …
+//!             │  ▲           │ ▲
+//!             │  └── Ended ──┘ │
+//!             └─ Hold, Signal ─┘
+//! ```
+//!
+//! `berth lock` can be killed, be stopped or hang in its network, and the command must end all the same before somebody else gets
+//! the lock. So another process has the command, which knows nothing but until when the lock is held: the guard.
+//!
+//! The command stays in the process group of `berth lock`. A terminal thus takes both for one job, with all that stands beside them
+//! in a pipe: Ctrl-C, Ctrl-Z and `fg` reach them as ever, and a pager behind the pipe can read keys. With a group of its own, the
+//! command would have to be given the terminal, and the pager would lose it. What belongs to the command is therefore told by
+//! descent: the guard is a subreaper, the parent of every process below it that loses its own, so that daemons stay below it, too.
 
+mod fate;
+mod guard;
+mod signals;
+mod tree;
+
+use std::cell::Cell;
 use std::ffi::OsString;
-use std::process::{Command, ExitStatus};
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rustix::net::{
+    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg,
+    socketpair,
+};
+use serde::{Deserialize, Serialize};
+use tokio::net::UnixStream;
 
 use crate::exit::{self, FAILED, Failure};
-use crate::terminal::report;
+use crate::lease::Lease;
 
-/// The end of a command that runs.
-pub(crate) type Waiting = tokio::task::JoinHandle<std::io::Result<ExitStatus>>;
+pub(crate) use guard::{GUARD, run as guard};
+pub(crate) use signals::{Received, Signals};
 
-/// Starts a command with further variables; the failures have the exit codes of a shell.
-pub(crate) fn start(
-    program: &OsString,
-    words: &[OsString],
-    variables: &[(&str, String)],
-) -> Result<(Waiting, Pid), Failure> {
-    let variables = variables.iter().map(|(name, value)| (name, value));
-    let spawned = Command::new(program).args(words).envs(variables).spawn();
-    let mut child = spawned.map_err(|error| {
-        let code = if error.kind() == std::io::ErrorKind::NotFound {
-            exit::NOT_THERE
-        } else {
-            exit::CANNOT_RUN
-        };
-        Failure::new(code, anyhow::anyhow!("{}: {error}", program.to_string_lossy()))
-    })?;
-    let process = Pid::from_raw(i32::try_from(child.id())?);
-    Ok((tokio::task::spawn_blocking(move || child.wait()), process))
+/// Longest message between the two.
+const LONGEST_MESSAGE: usize = 1024;
+
+/// Pause between two tries to end what a guard has left.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// What a guard is told.
+#[derive(Debug, Serialize, Deserialize)]
+enum Order {
+    /// What the command needs is held by this lease.
+    Hold(Lease),
+    /// The command gets a signal, or has got it already.
+    Signal { number: i32, is_sent: bool },
+    /// What the command needs is lost.
+    Lose,
 }
 
-/// Hands a signal on to a command.
-pub(crate) fn pass_on(process: Pid, signal: Signal) {
-    // A process that has just ended needs no signal, and no other error can be.
-    if let Err(error) = kill(process, signal) {
-        report(&format!("{signal} was not passed on: {error}"));
+/// What a guard says.
+#[derive(Debug, Serialize, Deserialize)]
+enum News {
+    /// The command could not be started, by the system's number of the error.
+    NotStarted(i32),
+    Ended(Ended),
+}
+
+/// The end of a command with all that had to end with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ended {
+    /// As a shell has it.
+    pub(crate) code: u8,
+    /// It was ended, as what it needs was not held any more.
+    pub(crate) is_cut: bool,
+}
+
+/// A running command. Dropping it ends the command.
+pub(crate) struct Child {
+    program: OsString,
+    process: Cell<Option<std::process::Child>>,
+    guard: UnixStream,
+    lease: Cell<Option<Lease>>,
+}
+
+impl Child {
+    /// Starts a command with further variables. With a lease it ends in time before that does.
+    pub(crate) fn start(
+        program: &OsString,
+        words: &[OsString],
+        variables: &[(&str, String)],
+        lease: Option<Lease>,
+    ) -> Result<Self, Failure> {
+        let (ours, theirs) = socketpair(
+            AddressFamily::UNIX,
+            SocketType::SEQPACKET,
+            SocketFlags::CLOEXEC,
+            None,
+        )?;
+        give_input(&ours, lease)?;
+        if lease.is_some() {
+            // What is below a guard that somebody kills is found below this process.
+            nix::sys::prctl::set_child_subreaper(true)?;
+        }
+        let variables = variables.iter().map(|(name, value)| (name, value));
+        let mut guard = Command::new("/proc/self/exe");
+        guard.arg0("berth").arg(GUARD).arg(program).args(words);
+        let process = guard.envs(variables).stdin(Stdio::from(theirs)).spawn();
+        // With it goes our copy of the other end.
+        drop(guard);
+        let process = process.map_err(|error| {
+            let text = "the process that guards the command cannot be started";
+            Failure::new(FAILED, anyhow::Error::new(error).context(text))
+        })?;
+        let guard = std::os::unix::net::UnixStream::from(ours);
+        guard.set_nonblocking(true)?;
+        Ok(Self {
+            program: program.clone(),
+            process: Cell::new(Some(process)),
+            guard: UnixStream::from_std(guard)?,
+            lease: Cell::new(lease),
+        })
+    }
+
+    /// What the command needs is held longer.
+    pub(crate) fn hold(&self, lease: Lease) {
+        self.lease.set(Some(lease));
+        self.tell(&Order::Hold(lease));
+    }
+
+    /// What the command needs is lost: it has to end soon.
+    pub(crate) fn lose(&self) {
+        self.tell(&Order::Lose);
+    }
+
+    /// Hands a signal on to the command.
+    pub(crate) fn pass_on(&self, received: Received) {
+        self.tell(&Order::Signal {
+            number: received.signal as i32,
+            is_sent: received.by_terminal,
+        });
+    }
+
+    fn tell(&self, order: &Order) {
+        // Numbers and names only: always a document. A guard that has ended needs no orders, and one that is stopped for so long that
+        // there is no room has missed the end of the lease.
+        let order = serde_json::to_vec(order).unwrap_or_default();
+        drop(self.guard.try_write(&order));
+    }
+
+    /// Waits for the end of the command. It may be dropped and called again.
+    pub(crate) async fn ended(&self) -> Result<Ended, Failure> {
+        let news = tokio::select! {
+            news = self.news() => news?,
+            () = self.overdue() => None,
+        };
+        match news {
+            Some(News::Ended(ended)) => {
+                self.bury();
+                Ok(ended)
+            }
+            Some(News::NotStarted(number)) => {
+                self.bury();
+                let error = io::Error::from_raw_os_error(number);
+                let is_missing = error.kind() == io::ErrorKind::NotFound;
+                let code = if is_missing {
+                    exit::NOT_THERE
+                } else {
+                    exit::CANNOT_RUN
+                };
+                let text = format!("{}: {error}", self.program.to_string_lossy());
+                Err(Failure::new(code, anyhow::Error::msg(text)))
+            }
+            None if self.lease.get().is_some() => {
+                end_all().await;
+                let text =
+                    "the process that guards the command has ended, or does not answer: all was killed";
+                Err(Failure::new(FAILED, anyhow::Error::msg(text)))
+            }
+            None => {
+                let text = "the process that guards the command has ended, the command may run on";
+                Err(Failure::new(FAILED, anyhow::Error::msg(text)))
+            }
+        }
+    }
+
+    /// The next message of the guard; none if it has ended.
+    async fn news(&self) -> io::Result<Option<News>> {
+        let mut message = [0; LONGEST_MESSAGE];
+        loop {
+            self.guard.readable().await?;
+            match self.guard.try_read(&mut message) {
+                Ok(0) => return Ok(None),
+                Ok(length) => return Ok(Some(serde_json::from_slice(&message[..length])?)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // It was killed with an order that it had not read.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns when the guard should have ended everything.
+    async fn overdue(&self) {
+        loop {
+            let Some(lease) = self.lease.get() else {
+                return std::future::pending().await;
+            };
+            lease.overdue().reached().await;
+            if self.lease.get() == Some(lease) {
+                return;
+            }
+        }
+    }
+
+    /// The guard is not to stay as a zombie. It ends with its last word, so this takes no time.
+    fn bury(&self) {
+        if let Some(mut process) = self.process.take() {
+            drop(process.wait());
+        }
     }
 }
 
-/// The exit code of a command, as a shell has it.
-pub(crate) fn code(status: ExitStatus) -> u8 {
-    use std::os::unix::process::ExitStatusExt;
-    let number = status
-        .code()
-        .or_else(|| status.signal().map(|signal| 128 + signal));
-    number
-        .and_then(|number| u8::try_from(number).ok())
-        .unwrap_or(FAILED)
+/// Begins the talk with a guard: it gets our standard input for the command, for its own is this socket.
+fn give_input(guard: &OwnedFd, lease: Option<Lease>) -> io::Result<()> {
+    let input = io::stdin();
+    let descriptors = [input.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut rights = SendAncillaryBuffer::new(&mut space);
+    rights.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let first = serde_json::to_vec(&lease)?;
+    sendmsg(guard, &[IoSlice::new(&first)], &mut rights, SendFlags::empty())?;
+    Ok(())
+}
+
+/// Kills everything below this process, until nothing is left.
+async fn end_all() {
+    while let Ok(left) = tree::below(std::process::id())
+        && !left.is_empty()
+    {
+        for process in left {
+            // It may have ended just now.
+            let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
+        }
+        // What has lost its parent is ours, and stays until it is asked for.
+        while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
+        tokio::time::sleep(PAUSE).await;
+    }
 }

@@ -8,11 +8,11 @@ use clap::{Arg, Command, CommandFactory as _, Parser as _};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::Shells;
 
-use crate::announce::services_directory;
 use crate::args::{self, Cli};
-use crate::containers::client;
+use crate::docker::containers::client;
 use crate::exit::Failure;
-use crate::kv::Session;
+use crate::keys::kv::Session;
+use berth_discovery::announce::services_directory;
 
 /// The variable by which a shell asks.
 const VARIABLE: &str = "COMPLETE";

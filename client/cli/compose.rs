@@ -7,6 +7,7 @@ mod files;
 mod images;
 mod lists;
 mod logs;
+mod operations;
 mod sessions;
 mod up;
 
@@ -17,9 +18,10 @@ use berth_sdk::{EngineClient, ListOptions, SdkError};
 use tokio::task::JoinSet;
 
 use crate::args::{ComposeArgs, ComposeCommand, Global};
-use crate::containers::client;
+use crate::docker::containers::client;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::report;
+use crate::progress::Look;
+use crate::terminal::{agrees, report};
 use calls::Carrier;
 use files::Here;
 
@@ -32,6 +34,10 @@ struct Scene {
 }
 
 pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
+    look(&args).choose();
+    if let ComposeCommand::Version(args) = &args.command {
+        return operations::version(args);
+    }
     let client = client(global)?;
     let asked = asked(&args)?;
     match args.command {
@@ -57,6 +63,16 @@ pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
             let project = project(&asked, &args.services)?;
             images::pull(&client, &project, &args).await
         }
+        ComposeCommand::Push(args) => {
+            let project = project(&asked, &args.services)?;
+            images::push(global, &project, &args).await
+        }
+        ComposeCommand::Scale(args) => {
+            let named = args.services.iter().filter_map(|text| text.split('=').next());
+            let named: Vec<String> = named.map(ToOwned::to_owned).collect();
+            let project = project(&asked, &named)?;
+            up::scale(&client, &project, named, &args).await
+        }
         command @ (ComposeCommand::Down(_)
         | ComposeCommand::Ps(_)
         | ComposeCommand::Logs(_)
@@ -66,6 +82,13 @@ pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
         | ComposeCommand::Restart(_)
         | ComposeCommand::Kill(_)
         | ComposeCommand::Rm(_)
+        | ComposeCommand::Pause(_)
+        | ComposeCommand::Unpause(_)
+        | ComposeCommand::Wait(_)
+        | ComposeCommand::Cp(_)
+        | ComposeCommand::Stats(_)
+        | ComposeCommand::Images(_)
+        | ComposeCommand::Version(_)
         | ComposeCommand::Top(_)
         | ComposeCommand::Port(_)
         | ComposeCommand::Events(_)) => on_existing(global, Scene::of(client, &asked)?, command).await,
@@ -88,12 +111,24 @@ async fn on_existing(global: &Global, scene: Scene, command: ComposeCommand) -> 
         }
         ComposeCommand::Kill(args) => scene.kill(&args.services, args.signal.as_deref()).await,
         ComposeCommand::Rm(args) => {
+            let (which, name) = (if args.stop { "all" } else { "stopped" }, &scene.name);
+            let what = format!("WARNING! This will remove {which} containers of {name}\n");
+            if !args.force && !agrees(&what)? {
+                return Ok(0);
+            }
             let what = OnExisting::Remove {
                 volumes: args.volumes,
                 stop: args.stop,
             };
             scene.each(&args.services, what, None).await
         }
+        ComposeCommand::Pause(args) => operations::pause(&scene, &args.services, true).await,
+        ComposeCommand::Unpause(args) => operations::pause(&scene, &args.services, false).await,
+        ComposeCommand::Wait(args) => operations::wait(&scene, &args).await,
+        ComposeCommand::Cp(args) => operations::copy(global, &scene, &args).await,
+        ComposeCommand::Stats(args) => operations::stats(global, &scene, args).await,
+        ComposeCommand::Images(args) => lists::images(global, &scene, &args).await,
+        ComposeCommand::Version(args) => operations::version(&args),
         ComposeCommand::Top(args) => lists::top(&scene, &args.services).await,
         ComposeCommand::Port(args) => lists::port(&scene, &args).await,
         ComposeCommand::Events(args) => events::events(global, &scene, &args).await,
@@ -103,7 +138,21 @@ async fn on_existing(global: &Global, scene: Scene, command: ComposeCommand) -> 
         | ComposeCommand::Create(_)
         | ComposeCommand::Run(_)
         | ComposeCommand::Build(_)
+        | ComposeCommand::Push(_)
+        | ComposeCommand::Scale(_)
         | ComposeCommand::Pull(_) => Err(Failure::usage("this command needs a compose file".to_owned())),
+    }
+}
+
+/// How things are shown; `COMPOSE_ANSI` and `COMPOSE_PROGRESS` say it, too.
+fn look(args: &ComposeArgs) -> Look {
+    let said = |flag: &Option<String>, name: &str| flag.clone().or_else(|| std::env::var(name).ok());
+    let ansi = said(&args.ansi, "COMPOSE_ANSI");
+    match said(&args.progress, "COMPOSE_PROGRESS").as_deref() {
+        Some("quiet") => Look::Quiet,
+        Some("plain") => Look::Plain,
+        _ if args.no_ansi || ansi.as_deref() == Some("never") => Look::Plain,
+        _ => Look::Usual,
     }
 }
 
@@ -116,6 +165,7 @@ fn asked(args: &ComposeArgs) -> Result<Asked, Failure> {
         env_files: args.env_files.clone(),
         profiles: args.profiles.clone(),
         services: Vec::new(),
+        compatibility: args.compatibility,
     })
 }
 

@@ -1,5 +1,7 @@
 //! `--format`: what is shown, as a template in the words of docker's client (Go's `text/template`).
 
+pub(crate) mod blocks;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,6 +38,7 @@ impl Format {
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
         // A label is asked for by a method, which is a function here.
         let text = text.replace(".Label ", "call .Label ");
+        blocks::check(&text).map_err(|(_, why)| Failure::usage(format!("--format: {why}")))?;
         let template = Template::new("format")
             .missing_key(MissingKey::Error)
             .func("json", |values| Ok(text_value(json(values.first()).to_string())))
@@ -234,7 +237,9 @@ mod tests {
             let text = Format::new(template).and_then(|format| format.document(&document));
             assert_eq!(text.ok(), Some(format!("{wanted}\n")), "{template}");
         }
-        assert!(Format::new("{{.Name").is_err());
+        for text in ["{{.Name", "{{if .Name}}a", "a{{end}}b"] {
+            assert!(Format::new(text).is_err(), "{text}");
+        }
         assert!(
             Format::new("{{.Nonsense}}")
                 .and_then(|format| format.document(&document))

@@ -1,60 +1,30 @@
 //! The `berth` binary: reads the command line, does one thing, ends with its exit code.
 #![forbid(unsafe_code)]
 
-mod ambassador;
-mod announce;
 mod applet;
 mod args;
-mod backup;
-mod build;
+mod boot_time;
 mod cert;
 mod child;
 mod complete;
 mod compose;
-mod config;
 mod config_file;
 mod config_yaml;
-mod containers;
+mod daemon;
 mod demo;
 mod discover;
-mod dns;
-mod docker_config;
-mod elect;
-mod error_codes;
-mod etcd;
-mod etcdctl;
+mod docker;
 mod exit;
-mod follow;
 mod format;
-mod groups;
-mod hello;
-mod hints;
-mod images;
-mod kv;
-mod lock;
-mod log;
-mod manual;
-mod notices;
-mod notify;
-mod output;
+mod help;
+mod hosts;
+mod keys;
+mod lease;
 mod password;
-mod places;
 mod progress;
-mod proxy;
-mod register;
-mod registry;
-mod run_request;
-mod serve;
 mod services;
 mod shell;
-mod stats;
-mod system;
-mod template;
 mod terminal;
-mod tls;
-mod transfer;
-mod users;
-mod why;
 
 use std::ffi::OsString;
 use std::process::exit;
@@ -79,24 +49,26 @@ fn main() {
     {
         Some("__keeper") => berth_exec::keeper::run(),
         Some(berth_docker_api::FRONT_MODE) => {
-            log::to_stderr();
+            daemon::log::to_stderr();
             berth_docker_api::run_front()
         }
-        Some("__hello") => hello::run(),
+        Some("__hello") => help::hello::run(),
         Some("__init") => berth_exec::init::run(std::env::args_os()),
         // An executable that needs no loader stands in its place.
         Some("--library-path") if std::env::args_os().nth(4).is_some_and(|word| word == "__init") => {
             berth_exec::init::run(std::env::args_os())
         }
         Some(demo::JANITOR) => demo::janitor(),
-        Some(manual::WORD) => manual::run(),
+        Some(child::GUARD) => child::guard(),
+        Some(help::manual::WORD) => help::manual::run(),
         _ => {}
     }
+    berth_wire::failure::explain_full_disks(daemon::inodes::lacking);
     complete::answer();
     let words: Vec<OsString> = std::env::args_os().collect();
     match applet(words.first().map(OsString::as_os_str)) {
-        Applet::Etcd => exit(i32::from(etcd::run(&words))),
-        Applet::Etcdctl => exit(i32::from(etcdctl::run(&words))),
+        Applet::Etcd => exit(i32::from(daemon::etcd::run(&words))),
+        Applet::Etcdctl => exit(i32::from(keys::etcdctl::run(&words))),
         Applet::Berth => {}
     }
     let cli = match config_file::parse(&words) {
@@ -106,18 +78,19 @@ fn main() {
             exit(i32::from(FAILED));
         }
         Err(ConfigError::Words(error)) => {
-            match hints::misplaced(&error, &words) {
-                Some(hint) => terminal::report(&hint),
-                None => drop(error.print()),
-            }
             let wrong = error.use_stderr();
+            match help::hints::hint(&error, &words) {
+                Some(hint) => terminal::report(&hint),
+                None if help::show(&error).unwrap_or(true) => {}
+                None => drop(help::hints::with_short_usage(error).print()),
+            }
             exit(if wrong { i32::from(wrong_words(&words)) } else { 0 });
         }
     };
     let outcome = carry_out(cli);
     let code = outcome.unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
-            terminal::report(&format!("{error:#}"));
+            terminal::report(&docker::remedy::with_remedy(&error));
         }
         code
     });
@@ -197,7 +170,7 @@ fn carry_out(cli: Cli) -> Outcome {
     {
         global.endpoints = discover::endpoints(&runtime, domain, global.dns_server)?;
     }
-    let session = || kv::Session::open(&global, &cli.store);
+    let session = || keys::kv::Session::open(&global, &cli.store);
     let outcome = answer(&runtime, &global, &session, cli.command);
     if !serves {
         // A thread that still waits for a key would be waited for otherwise.
@@ -209,7 +182,7 @@ fn carry_out(cli: Cli) -> Outcome {
 fn answer(
     runtime: &Runtime,
     global: &Global,
-    session: &dyn Fn() -> Result<kv::Session, Failure>,
+    session: &dyn Fn() -> Result<keys::kv::Session, Failure>,
     command: Command,
 ) -> Outcome {
     let served = |served: anyhow::Result<()>| match served {
@@ -222,56 +195,59 @@ fn answer(
     runtime.block_on(async {
         match command {
             Command::Demo(args) => demo::run(*args).await,
-            Command::Dev(args) => served(serve::dev(global, *args).await),
-            Command::Store(args) => served(serve::store(*args).await),
-            Command::Engine(args) => served(serve::engine(global, *args).await),
-            Command::Proxy(args) => served(serve::proxy(global, &args).await),
-            Command::Ambassador(args) => served(serve::ambassador(session()?.client().clone(), &args).await),
-            Command::Run(args) => containers::run::run(global, *args).await,
+            Command::Dev(args) => served(daemon::serve::dev(global, *args).await),
+            Command::Store(args) => served(daemon::serve::store(*args).await),
+            Command::Engine(args) => served(daemon::serve::engine(global, *args).await),
+            Command::Proxy(args) => served(daemon::serve::proxy(global, &args).await),
+            Command::Ambassador(args) => {
+                served(daemon::serve::ambassador(session()?.client().clone(), &args).await)
+            }
+            Command::Cluster(command) => hosts::run(global, command).await,
+            Command::Run(args) => docker::containers::run::run(global, *args).await,
             Command::Compose(args) => compose::run(global, *args).await,
-            Command::Ps(args) => containers::ps(global, args).await,
-            Command::Logs(args) => containers::operations::logs(global, args).await,
-            Command::Start(args) => containers::join::start(global, args).await,
-            Command::Stop(args) => containers::stop(global, args).await,
-            Command::Restart(args) => containers::restart(global, args).await,
-            Command::Kill(args) => containers::kill(global, args).await,
+            Command::Ps(args) => docker::containers::ps(global, args).await,
+            Command::Logs(args) => docker::containers::operations::logs(global, args).await,
+            Command::Start(args) => docker::containers::join::start(global, args).await,
+            Command::Stop(args) => docker::containers::stop(global, args).await,
+            Command::Restart(args) => docker::containers::restart(global, args).await,
+            Command::Kill(args) => docker::containers::kill(global, args).await,
             Command::Rm(args) => remove(global, session, args).await,
-            Command::Inspect(args) => containers::inspect(global, args).await,
-            Command::Images(args) => images::images(global, args).await,
-            Command::Import(args) if args.keys => transfer::import(&session()?, args).await,
-            Command::Import(args) => images::import(global, args.image).await,
-            Command::Rmi(args) => images::remove(global, args).await,
-            Command::More(command) => groups::more(global, command).await,
-            Command::Set(args) => kv::set(&session()?, args).await,
-            Command::Get(args) => kv::get(&session()?, args).await,
-            Command::Ls(args) => kv::ls(&session()?, args).await,
-            Command::Mk(args) => kv::mk(&session()?, args).await,
-            Command::Mkdir(args) => kv::dir(&session()?, args, kv::DirRequest::Make).await,
-            Command::Setdir(args) => kv::dir(&session()?, args, kv::DirRequest::Set).await,
-            Command::Updatedir(args) => kv::dir(&session()?, args, kv::DirRequest::Update).await,
-            Command::Update(args) => kv::update(&session()?, args).await,
-            Command::Rmdir(args) => kv::rmdir(&session()?, &args.key).await,
-            Command::Tree(args) => kv::tree::run(&session()?, args).await,
-            Command::Lookup(args) => kv::lookup::lookup(&session()?, args).await,
-            Command::Register(args) => register::run(&session()?, *args).await,
-            Command::Template(args) => template::run(&session()?, *args).await,
-            Command::Why(args) => why::why(global, &session()?, args).await,
-            Command::Watch(args) => kv::watch::watch(&session()?, args).await,
-            Command::ExecWatch(args) => kv::exec::run(&session()?, args).await,
-            Command::Notify(args) => notices::run(&session()?, args).await,
-            Command::Member(args) => kv::members::member(&session()?, args.command).await,
-            Command::User(args) => kv::users::user(&session()?, args.command).await,
-            Command::Role(args) => kv::users::role(&session()?, args.command).await,
-            Command::Auth(args) => kv::users::auth(&session()?, args.command).await,
-            Command::ClusterHealth(args) => kv::members::health(&session()?, args).await,
-            Command::Lock(args) => lock::run(&session()?, args).await,
-            Command::Elect(args) => elect::run(&session()?, args).await,
-            Command::Export(args) => transfer::export(&session()?, args).await,
-            Command::Backup(args) => backup::backup(&session()?, global.output, args).await,
-            Command::Restore(args) => backup::restore(global.output, args),
+            Command::Inspect(args) => docker::containers::inspect(global, args).await,
+            Command::Images(args) => docker::images::images(global, args).await,
+            Command::Import(args) if args.keys => keys::transfer::import(&session()?, args).await,
+            Command::Import(args) => docker::images::import(global, args.image).await,
+            Command::Rmi(args) => docker::images::remove(global, args).await,
+            Command::More(command) => docker::groups::more(global, command).await,
+            Command::Set(args) => keys::kv::set(&session()?, args).await,
+            Command::Get(args) => keys::kv::get(&session()?, args).await,
+            Command::Ls(args) => keys::kv::ls(&session()?, args).await,
+            Command::Mk(args) => keys::kv::mk(&session()?, args).await,
+            Command::Mkdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Make).await,
+            Command::Setdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Set).await,
+            Command::Updatedir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Update).await,
+            Command::Update(args) => keys::kv::update(&session()?, args).await,
+            Command::Rmdir(args) => keys::kv::rmdir(&session()?, &args.key).await,
+            Command::Tree(args) => keys::kv::tree::run(&session()?, args).await,
+            Command::Lookup(args) => keys::kv::lookup::lookup(&session()?, args).await,
+            Command::Register(args) => services::register::run(&session()?, *args).await,
+            Command::Template(args) => services::template::run(&session()?, *args).await,
+            Command::Why(args) => services::why::why(global, &session()?, args).await,
+            Command::Watch(args) => keys::kv::watch::watch(&session()?, args).await,
+            Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
+            Command::Notify(args) => services::notices::run(&session()?, args).await,
+            Command::Member(args) => keys::kv::members::member(&session()?, args.command).await,
+            Command::User(args) => keys::kv::users::user(&session()?, args.command).await,
+            Command::Role(args) => keys::kv::users::role(&session()?, args.command).await,
+            Command::Auth(args) => keys::kv::users::auth(&session()?, args.command).await,
+            Command::ClusterHealth(args) => keys::kv::members::health(&session()?, args).await,
+            Command::Lock(args) => keys::lock::run(&session()?, args).await,
+            Command::Elect(args) => keys::elect::run(&session()?, args).await,
+            Command::Export(args) => keys::transfer::export(&session()?, args).await,
+            Command::Backup(args) => daemon::backup::backup(&session()?, global.output, args).await,
+            Command::Restore(args) => daemon::backup::restore(global.output, args),
             Command::Cert(args) => cert::run(args),
-            Command::Version => system::version(global, session()?.client()).await,
-            Command::Info => system::info(global).await,
+            Command::Version(args) => docker::system::version(global, session()?.client(), args).await,
+            Command::Info(args) => docker::system::info(global, args).await,
             Command::Completion { shell } => {
                 terminal::print(&String::from_utf8_lossy(&complete::script(shell)))?;
                 Ok(0)
@@ -283,12 +259,12 @@ fn answer(
 /// Removes containers, or keys: those begin with a slash.
 async fn remove(
     global: &Global,
-    session: &dyn Fn() -> Result<kv::Session, Failure>,
+    session: &dyn Fn() -> Result<keys::kv::Session, Failure>,
     args: RmArgs,
 ) -> Outcome {
-    let keys = args.names.iter().filter(|name| kv::is_key(name)).count();
+    let keys = args.names.iter().filter(|name| keys::kv::is_key(name)).count();
     if keys > 0 && keys == args.names.len() {
-        return kv::remove(&session()?, args).await;
+        return keys::kv::remove(&session()?, args).await;
     }
     if keys > 0 {
         return Err(Failure::usage(
@@ -300,5 +276,5 @@ async fn remove(
             "no container has a slash in its name, and keys begin with one: berth rm /{name}"
         )));
     }
-    containers::remove(global, args).await
+    docker::containers::remove(global, args).await
 }

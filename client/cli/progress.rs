@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stderr};
+use std::sync::OnceLock;
 
 use berth_sdk::LineStream;
 use berth_wire::docker::ProgressMessage;
@@ -9,6 +10,31 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use crate::exit::{FAILED, Failure};
 use crate::terminal::note;
+
+/// How all of a process is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Look {
+    /// Drawn on a terminal, in lines elsewhere.
+    Usual,
+    /// In lines without colours.
+    Plain,
+    /// Only failures.
+    Quiet,
+}
+
+/// What the command line says once.
+static LOOK: OnceLock<Look> = OnceLock::new();
+
+impl Look {
+    /// Decides for all that is shown from here on; the first one counts.
+    pub(crate) fn choose(self) {
+        let _ = LOOK.set(self);
+    }
+
+    pub(crate) fn chosen() -> Self {
+        LOOK.get().copied().unwrap_or(Self::Usual)
+    }
+}
 
 /// Messages as they are shown.
 pub(crate) struct Progress {
@@ -22,9 +48,11 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new(quiet: bool) -> Self {
+        let look = Look::chosen();
+        let drawn = stderr().is_terminal() && look == Look::Usual;
         Self {
-            quiet,
-            drawn: stderr().is_terminal().then(MultiProgress::new),
+            quiet: quiet || look == Look::Quiet,
+            drawn: drawn.then(MultiProgress::new),
             bars: BTreeMap::new(),
             said: BTreeMap::new(),
         }

@@ -1,12 +1,18 @@
 //! Command lines that users give for something to happen: run by a shell, with a bound on their time.
 
-use std::io::Write;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::time::Duration;
 
+use berth_exec::UnblockedCommand;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use rustix::io::Errno;
+use rustix::process::WaitOptions;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::task::spawn_blocking;
@@ -33,16 +39,18 @@ impl Drop for Running {
 /// Runs a command line that answers a question, with `input` to read. The error has what it said. One that takes longer than
 /// `limit` is killed, and so is one that nobody waits for any more.
 pub(crate) async fn ask(line: &str, input: Vec<u8>, limit: Duration) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{line}: {error}");
-    let (reader, writer) = std::io::pipe().map_err(failed)?;
+    let failed = |error: io::Error| format!("{line}: {error}");
+    let (reader, writer) = io::pipe().map_err(failed)?;
     let mut output = Receiver::from_owned_fd(reader.into()).map_err(failed)?;
-    let mut command = shell(line);
-    command.stdout(writer.try_clone().map_err(failed)?).stderr(writer);
-    let child = command.stdin(Stdio::piped()).spawn().map_err(failed)?;
-    // With it go our ends of the pipe.
-    drop(command);
-    let mut running = Running(group(&child));
-    let ended = spawn_blocking(move || end_of(child, &input));
+    let (read, stdin) = io::pipe().map_err(failed)?;
+    let child = start(line, [read.as_fd(), writer.as_fd(), writer.as_fd()]).map_err(failed)?;
+    // Only the command has these ends now.
+    drop((read, writer));
+    let mut running = Running(Some(child));
+    let ended = spawn_blocking(move || {
+        feed(stdin, &input);
+        end_of(child)
+    });
     tokio::pin!(ended);
     let mut said = Vec::new();
     let status = {
@@ -66,7 +74,7 @@ pub(crate) async fn ask(line: &str, input: Vec<u8>, limit: Duration) -> Result<(
         return Err(outcome(line, &format!("took longer than {limit:?}"), said));
     };
     running.0 = None;
-    match status.map_err(std::io::Error::other).flatten() {
+    match status.map_err(io::Error::other).flatten() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(outcome(line, &format!("ended with {status}"), said)),
         Err(error) => Err(failed(error)),
@@ -76,13 +84,13 @@ pub(crate) async fn ask(line: &str, input: Vec<u8>, limit: Duration) -> Result<(
 /// Runs a command line that does something. What it says goes to our standard error, and so does what it leaves running. It is
 /// waited for up to `limit`, and never ended.
 pub(crate) async fn act(line: &str, limit: Duration) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{line}: {error}");
-    let mut command = shell(line);
-    command.stdin(Stdio::null()).stdout(std::io::stderr());
-    let child = command.spawn().map_err(failed)?;
-    match timeout(limit, spawn_blocking(move || end_of(child, &[]))).await {
+    let failed = |error: io::Error| format!("{line}: {error}");
+    let nothing = File::open("/dev/null").map_err(failed)?;
+    let said = io::stderr();
+    let child = start(line, [nothing.as_fd(), said.as_fd(), said.as_fd()]).map_err(failed)?;
+    match timeout(limit, spawn_blocking(move || end_of(child))).await {
         Err(_) => Err(format!("{line}: it takes longer than {limit:?}")),
-        Ok(ended) => match ended.map_err(std::io::Error::other).flatten() {
+        Ok(ended) => match ended.map_err(io::Error::other).flatten() {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(outcome(line, &format!("ended with {status}"), "")),
             Err(error) => Err(failed(error)),
@@ -91,22 +99,30 @@ pub(crate) async fn act(line: &str, limit: Duration) -> Result<(), String> {
 }
 
 /// In a group of its own: Ctrl-C is for us.
-fn shell(line: &str) -> Command {
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", line]).process_group(0);
-    command
+fn start(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
+    let command = UnblockedCommand {
+        program: OsStr::new("/bin/sh"),
+        words: ["-c", line].map(OsString::from).to_vec(),
+        streams: streams.map(Some),
+        has_own_group: true,
+    };
+    command.spawn()
 }
 
-fn group(child: &Child) -> Option<Pid> {
-    i32::try_from(child.id()).ok().map(Pid::from_raw)
+/// Writes a command's input. A command need not read it.
+fn feed(mut stdin: PipeWriter, input: &[u8]) {
+    drop(stdin.write_all(input));
 }
 
-fn end_of(mut child: Child, input: &[u8]) -> std::io::Result<ExitStatus> {
-    if let Some(mut stdin) = child.stdin.take() {
-        // A command need not read it.
-        drop(stdin.write_all(input));
+fn end_of(child: Pid) -> io::Result<ExitStatus> {
+    let child = rustix::process::Pid::from_raw(child.as_raw());
+    loop {
+        match rustix::process::waitpid(child, WaitOptions::empty()) {
+            Ok(Some((_, status))) => return Ok(ExitStatus::from_raw(status.as_raw())),
+            Ok(None) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    child.wait()
 }
 
 async fn listen(output: &mut Receiver, said: &mut Vec<u8>) {

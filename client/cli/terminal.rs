@@ -1,9 +1,13 @@
 //! Standard output, standard error and signals of this process.
 
-use std::io::{self, Write};
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
 
 use berth_wire::docker::{Frame, Stream};
+use berth_wire::failure::explained;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The longest answer to a question that is read, in bytes; what is longer is no yes.
+const LONGEST_ANSWER: u64 = 1 << 10;
 
 /// Writes text to standard output at once.
 pub(crate) fn print(text: &str) -> io::Result<()> {
@@ -17,6 +21,7 @@ pub(crate) fn print_line(text: &str) -> io::Result<()> {
 
 /// Says something to the person: a line on standard error. Nothing can be done when it cannot be written.
 pub(crate) fn report(text: &str) {
+    let text = explained(text.to_owned());
     drop(writeln!(io::stderr().lock(), "berth: {text}"));
 }
 
@@ -28,6 +33,22 @@ pub(crate) fn note(text: &str) {
 /// Writes text to standard error at once.
 pub(crate) fn note_part(text: &str) -> io::Result<()> {
     write_all(&mut io::stderr().lock(), text.as_bytes())
+}
+
+/// Asks a person whether something that cannot be taken back is meant. `what` says what would go, and ends its line. Programs are
+/// not asked: without a terminal it is meant.
+pub(crate) fn agrees(what: &str) -> io::Result<bool> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(true);
+    }
+    note_part(&format!("{what}Are you sure you want to continue? [y/N] "))?;
+    let mut answer = String::new();
+    io::stdin().lock().take(LONGEST_ANSWER).read_line(&mut answer)?;
+    let agrees = ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str());
+    if !agrees {
+        note("nothing was removed");
+    }
+    Ok(agrees)
 }
 
 /// Writes output of a container to the stream that it was written to there.

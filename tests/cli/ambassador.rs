@@ -171,6 +171,15 @@ fn several_services_and_datagrams() {
     socket.send_to(b"answer", from).unwrap();
     let length = client.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"answer");
+    // Many who ask once each, as those of a name server do.
+    for number in 0..1100_u32 {
+        let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+        client.connect(dns).unwrap();
+        client.send(&number.to_le_bytes()).unwrap();
+        let (length, from) = socket.recv_from(&mut buffer).unwrap();
+        assert_eq!(buffer[..length], number.to_le_bytes());
+        socket.send_to(b"answer", from).unwrap();
+    }
     assert!(ambassador.stop().success());
 }
 

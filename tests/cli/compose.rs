@@ -66,7 +66,7 @@ impl House {
 
     /// Containers of the project as the engine has them.
     pub(crate) fn rows(&self) -> Vec<Value> {
-        let rows = self.compose(&["ps", "-a", "--format", "json"]);
+        let rows = self.berth(&["--output", "json", "compose", "ps", "-a"]);
         serde_json::from_str(rows.ok()).unwrap()
     }
 
@@ -308,9 +308,11 @@ fn after_a_reboot_services_start_in_their_order() {
         "services:\n  web:\n    image: app\n    command: sleep 1000\n    restart: always\n    stop_signal: KILL\n    \
          depends_on: {db: {condition: service_healthy}}\n  db:\n    image: app\n    \
          command: sh -c 'sleep 1; touch /tmp/up; exec sleep 1000'\n    restart: always\n    stop_signal: KILL\n    \
-         tmpfs: [/tmp]\n    healthcheck: {test: test -f /tmp/up, interval: 100ms, retries: 100}\n",
+         tmpfs: [/tmp]\n    healthcheck: {test: test -f /tmp/up, interval: 100ms, retries: 100}\n\
+         networks: {default: {ipam: {config: [{subnet: 10.213.77.0/24}]}}}\n",
     );
     house.compose(&["up", "-d"]).ok();
+    // While it is away, an engine of another test may take what is free: the subnet is one that none takes by itself.
     house.engine.stop();
     house.engine.restart();
     let state = |name: &str| {

@@ -1,6 +1,7 @@
 //! The first command of the README.
 
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,30 @@ fn a_killed_demo_leaves_nothing() {
             Duration::from_secs(10),
             || (network() == before).then_some(()),
         );
+    }
+}
+
+/// A server that has only just been started is not known to everybody yet.
+#[test]
+fn a_demo_that_is_killed_while_a_server_starts_leaves_nothing() {
+    need_root();
+    let _alone = alone();
+    for step in 0..20 {
+        let scratch = Scratch::new();
+        let mut process = demo(&scratch, &["--ttl", "2"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("a store:")));
+        let moment = Instant::now() + Duration::from_micros(200) * step;
+        while Instant::now() < moment {
+            std::hint::spin_loop();
+        }
+        process.kill().unwrap();
+        process.wait().unwrap();
+        expect_clean(&scratch);
     }
 }
 

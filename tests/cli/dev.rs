@@ -1,7 +1,7 @@
 //! `berth dev` on its fixed defaults: a day with it as the README tells it, a stop, and a second start on the same data.
 //!
 //! The defaults are one port, one socket and one directory for the whole host: the test gives `dev` a network and a mount
-//! namespace of its own, so that it meets nobody.
+//! namespace of its own, and a control group, so that it meets nobody.
 
 use std::process::Command;
 use std::time::Duration;
@@ -56,7 +56,8 @@ impl House {
 
     fn dev(&self, scratch: &Scratch, log: &str, flags: &[&str]) -> Process {
         let program = berth().program().to_string_lossy().into_owned();
-        let line = [&[program.as_str(), "dev"], flags].concat();
+        let group = scratch.name();
+        let line = [&[program.as_str(), "dev", "--cgroup-parent", &group], flags].concat();
         let mut dev = Process::start(&mut self.command(&line), &scratch.join(log));
         until("both halves", SOON, || {
             let output = dev.output();
@@ -100,6 +101,17 @@ fn a_day_with_dev_on_its_defaults() {
     let scratch = Scratch::new();
     let house = House::new(&scratch);
     let mut dev = house.dev(&scratch, "first.log", &[]);
+    let bridge = || house.ok(&["ip", "-4", "-br", "address", "show", "berth0"]);
+    let address = bridge();
+    let second: u8 = address
+        .split([' ', '.'])
+        .filter_map(|part| part.parse().ok())
+        .nth(1)
+        .unwrap();
+    assert!(
+        address.contains(" 172.") && (24..32).contains(&second) && address.contains(".1/20"),
+        "{address}"
+    );
 
     let message = "http://127.0.0.1:4001/v2/keys/message";
     let set = house.ok(&["curl", "-s", "-L", "-X", "PUT", message, "-d", "value=Hello"]);
@@ -133,6 +145,7 @@ fn a_day_with_dev_on_its_defaults() {
     let mut dev = house.dev(&scratch, "second.log", &[]);
     assert!(house.ok(&["curl", "-s", message]).contains("\"Hello\""));
     assert_eq!(house.registered(""), second, "the container ran on");
+    assert_eq!(bridge(), address, "the subnet is kept");
     assert!(house.docker(&["ps"]).contains("web"));
     house.docker(&["stop", "-t", "1", "web"]);
     house.is_gone();
@@ -141,7 +154,7 @@ fn a_day_with_dev_on_its_defaults() {
     let interfaces = house.ok(&["ls", "/sys/class/net"]);
     assert!(!interfaces.contains("berth0"), "{interfaces}");
     for hierarchy in std::fs::read_dir("/sys/fs/cgroup").unwrap() {
-        let parent = hierarchy.unwrap().path().join("berth");
+        let parent = hierarchy.unwrap().path().join(scratch.name());
         assert!(!parent.exists(), "{} is left", parent.display());
     }
 }

@@ -1,13 +1,17 @@
 //! Services by DNS: asked by UDP and TCP, from the engine and from the store, while keys change and the store is away.
 
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, Dns, Engine, Scratch, Store, busybox_rootfs, need_root, own_network, srv_zone, until,
+    Berth, Dns, Engine, Process, Scratch, Store, busybox_rootfs, free_port, need_root, own_network, srv_zone,
+    until,
 };
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RecordType};
@@ -171,7 +175,9 @@ fn a_store_answers_from_its_own_keys() {
         let whole = ask_by_tcp(server, "many.berth.", RecordType::A);
         (whole.answers.len() == 40).then_some(())
     });
-    assert!(ask(server, "many.berth.", RecordType::A).metadata.truncation);
+    // Some clients ask no other way.
+    let cut = ask(server, "many.berth.", RecordType::A);
+    assert!(cut.metadata.truncation && cut.answers.len() >= 30);
     // Those who say nothing, or nothing that can be read, keep nobody out.
     let silent = [(); 300].map(|()| TcpStream::connect(server).unwrap());
     let noise = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -188,6 +194,47 @@ fn a_store_answers_from_its_own_keys() {
         "{}",
         other.stderr
     );
+}
+
+/// The servers of haproxy that have an address.
+fn servers_of_haproxy(socket: &Path) -> usize {
+    let mut said = String::new();
+    let asked = UnixStream::connect(socket).and_then(|mut stream| {
+        stream.write_all(b"show servers state\n")?;
+        stream.read_to_string(&mut said)
+    });
+    let addresses = said.lines().skip(2).filter_map(|line| line.split(' ').nth(4));
+    asked.map_or(0, |_| {
+        addresses.filter(|address| address.starts_with("127.")).count()
+    })
+}
+
+/// It asks for 512 bytes unless it is told otherwise, and never by TCP.
+#[test]
+fn haproxy_finds_servers_beyond_the_twelfth() {
+    let scratch = Scratch::new();
+    let flags = ["--listen-dns", "127.0.0.1:0"];
+    let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
+    let server = server(|| store.log());
+    for at in 1..=14 {
+        let (key, value) = (format!("/services/web/80-tcp.{at}"), format!("127.0.1.{at}:80"));
+        set(&store, &key, &value);
+    }
+    let (file, socket) = (scratch.join("haproxy.cfg"), scratch.join("haproxy.sock"));
+    let text = format!(
+        "global\n  stats socket {} level admin\ndefaults\n  timeout connect 1s\n  timeout client 5s\n  timeout server 5s\n\
+         resolvers berth\n  nameserver one {server}\n  timeout resolve 200ms\n  hold obsolete 30s\n\
+         listen web\n  bind 127.0.0.1:{}\n  server-template web 20 _80._tcp.web.berth resolvers berth init-addr none\n",
+        socket.display(),
+        free_port()
+    );
+    fs::write(&file, text).unwrap();
+    let mut haproxy = Command::new("haproxy");
+    haproxy.args(["-db", "-f"]).arg(&file);
+    let _haproxy = Process::start(&mut haproxy, &scratch.join("haproxy.log"));
+    until("all servers", PATIENCE, || {
+        (servers_of_haproxy(&socket) == 14).then_some(())
+    });
 }
 
 /// The binary with another file of name servers in the place of the host's.
@@ -223,10 +270,10 @@ fn other_names_are_asked_of_the_hosts_servers_and_services_of_nobody() {
     // Addresses of loopback that no other test has: one answers, the other is the store's own.
     let place = scratch.subnet().replacen("10.", "127.", 1);
     let at = |last: &str| place.replace("0/24", last);
-    let host = Dns::start_at(
-        format!("{}:53", at("53")).parse().unwrap(),
-        srv_zone("etcd.test", &[1]),
-    );
+    let mut zone = srv_zone("etcd.test", &[1]);
+    // The type A.
+    zone.insert(("h1.test".to_owned(), 1), vec![vec![192, 0, 2, 9]]);
+    let host = Dns::start_at(format!("{}:53", at("53")).parse().unwrap(), zone);
     let servers = format!("nameserver {}\nnameserver {}\n", at("1"), at("53"));
     let own = format!("{}:53", at("1"));
     let flags = ["--listen-dns", &own, "--dns-suffix", "svc.test"];
@@ -254,4 +301,22 @@ fn other_names_are_asked_of_the_hosts_servers_and_services_of_nobody() {
     );
     wait(server, "blue.web.svc.test.", &["10.9.0.2"]);
     assert!(dig(server, &["+short", "web1.web.svc.test", "txt"]).contains("tag=blue"));
+    // A host that has a name for the others: its address belongs to the answer, or programs find none.
+    set(&store, "/services/far/80-tcp", "h1.test:80");
+    until("the address of a host", PATIENCE, || {
+        (dig(server, &["+short", "far.svc.test", "a"]) == "h1.test.\n192.0.2.9\n").then_some(())
+    });
+    let ports = dig(server, &["far.svc.test", "srv"]);
+    assert!(
+        ports.contains("h1.test.") && ports.contains("192.0.2.9"),
+        "{ports}"
+    );
+    let resolved = Command::new("unshare")
+        .args(["-m", "--propagation", "private", "sh", "-c"])
+        .arg("mount --bind \"$0\" /etc/resolv.conf && getent ahostsv4 far.svc.test")
+        .arg(scratch.join("resolv.conf"))
+        .output()
+        .unwrap();
+    let resolved = String::from_utf8(resolved.stdout).unwrap();
+    assert!(resolved.starts_with("192.0.2.9 "), "{resolved}");
 }

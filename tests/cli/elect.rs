@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Process, Scratch, Store, request, until};
 
-use crate::berth;
+use crate::{berth, printed};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -140,15 +140,15 @@ fn an_election_goes_on_when_members_go() {
     let mut one = elect(&scratch, &urls, "one");
     until("one to lead", LIMIT, || {
         assert!(one.ended().is_none(), "{}", one.output());
-        (one.output() == "one\n").then_some(())
+        (printed(&one) == "one\n").then_some(())
     });
     let mut two = elect(&scratch, &urls, "two");
-    until("two to stand", LIMIT, || (two.output() == "one\n").then_some(()));
+    until("two to stand", LIMIT, || (printed(&two) == "one\n").then_some(()));
     // Both talk to the first member of the list.
     cluster.kill(0);
     one.kill();
     until("two to lead", LIMIT, || {
-        (two.output() == "one\ntwo\n").then_some(())
+        (printed(&two) == "one\ntwo\n").then_some(())
     });
     assert!(two.stop().success(), "{}", two.output());
 }

@@ -58,6 +58,37 @@ fn addresses_are_printed() {
 }
 
 #[test]
+fn only_what_is_meant_is_printed() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let mut addresses = ["10.0.0.2:80", "10.0.0.3:80", "127.0.0.9:80"].into_iter();
+    for (key, id, tag, network) in [
+        ("80-tcp", "aaaaaaaaaaaa", "shop", ""),
+        ("80-tcp.bbbbbbbbbbbb", "bbbbbbbbbbbb", "blog", ""),
+        // The address is one of this host, and the container on another one.
+        ("80-tcp.cccccccccccc", "cccccccccccc", "blog", "elsewhere:1"),
+    ] {
+        let address = addresses.next().unwrap();
+        let document = serde_json::json!({"service": "db", "id": id, "tags": [tag], "network": network, "state": "healthy",
+            "ports": [{"port": 80, "protocol": "tcp", "address": address, "bridge": true}]});
+        run(&store, &["set", &format!("/services/db/{key}"), address]).ok();
+        let place = format!("/services/_instances/db/{id}");
+        run(&store, &["set", &place, &document.to_string()]).ok();
+    }
+    let lookup = |words: &[&str]| run(&store, &[&["lookup", "db"], words].concat());
+    assert_eq!(lookup(&["--tag", "shop"]).ok(), "10.0.0.2:80");
+    assert_eq!(lookup(&["--tag", "blog"]).ok(), "10.0.0.3:80");
+    let missing = lookup(&["--tag", "other"]);
+    assert_eq!(missing.code, 1);
+    assert!(
+        missing.stderr.contains("with the tag \"other\""),
+        "{}",
+        missing.stderr
+    );
+    assert_eq!(lookup(&[]).ok(), "10.0.0.2:80\n10.0.0.3:80");
+}
+
+#[test]
 fn nothing_is_a_failure() {
     let scratch = Scratch::new();
     let store = start(&scratch);

@@ -6,6 +6,7 @@ mod ambassador;
 mod backup;
 mod compose;
 mod compose_both;
+mod compose_words;
 mod config_file;
 mod containers;
 mod demo;
@@ -18,17 +19,27 @@ mod etcd_name;
 mod etcdctl;
 mod etcdctl_auth;
 mod keys;
+mod lock;
 mod lookup;
+mod newcomers;
 mod notify;
 mod reference;
 mod register;
 mod template;
+mod waiting;
 mod why;
 
-use berth_harness::Berth;
+use berth_harness::{Berth, Process};
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
+}
+
+/// What a client printed, without what it said to people.
+fn printed(client: &Process) -> String {
+    let output = client.output();
+    let lines = output.lines().filter(|line| !line.starts_with("berth: "));
+    lines.map(|line| format!("{line}\n")).collect()
 }
 
 #[test]

@@ -10,6 +10,9 @@ use crate::berth;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// How many signals a command gets while checks start.
+const SIGNALS: usize = 200;
+
 fn register(store: &Store, scratch: &Scratch, words: &[&str]) -> Process {
     let url = store.url();
     let words = [&["--endpoints", &url, "register"], words].concat();
@@ -70,6 +73,42 @@ fn a_process_is_found_while_it_works() {
 }
 
 #[test]
+fn a_signal_goes_to_the_command_while_a_check_starts() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let got = scratch.join("got");
+    let script = format!(
+        "trap 'echo >> {}' USR1; trap 'exit 0' TERM; echo >> {0}; while kill -0 $PPID; do sleep 0.01; done",
+        got.display()
+    );
+    // Checks start again and again: there is always one that is about to.
+    let words = [
+        "--name",
+        "db",
+        "--addr",
+        "10.0.0.5:5432",
+        "--check",
+        "script:true",
+        "--interval",
+        "10ms",
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ];
+    let mut process = register(&store, &scratch, &words);
+    let lines = || fs::read(&got).map_or(0, |lines| lines.len());
+    for signals in 1..=SIGNALS {
+        until("the signal to be handed on", PATIENCE, || {
+            (lines() >= signals).then_some(())
+        });
+        process.signal(Signal::SIGUSR1);
+    }
+    process.signal(Signal::SIGTERM);
+    assert!(process.wait(PATIENCE).success(), "{}", process.output());
+}
+
+#[test]
 fn services_of_a_host_stand_in_a_file() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
@@ -102,4 +141,75 @@ fn services_of_a_host_stand_in_a_file() {
     wait(&store, "db", "10.0.0.6:5432");
     assert!(process.stop().success());
     wait(&store, "db", "");
+}
+
+#[test]
+fn a_check_that_fails_from_the_start_is_told() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let closed = berth_harness::free_port();
+    let url = |port: u16, path: &str| format!("http://127.0.0.1:{port}/{path}");
+    let start = |name: &str, check: &str| {
+        let words = [
+            "--name",
+            name,
+            "--addr",
+            "10.0.0.5:80",
+            "--check",
+            check,
+            "--interval",
+            "50ms",
+        ];
+        let url = store.url();
+        let words = [&["--endpoints", &url, "register"], &words[..]].concat();
+        Process::start(
+            &mut berth().command(&words),
+            &scratch.join(&format!("{name}.log")),
+        )
+    };
+    // A whole URL, as consul has it: another server than the one that is registered.
+    let _works = start("works", &url(store.address().port(), "health"));
+    wait(&store, "works", "10.0.0.5:80");
+    let fails = start("fails", &url(closed, "health"));
+    until("the reason on standard error", PATIENCE, || {
+        let said = fails.output();
+        let is_told = said.contains("not found until its check succeeds") && said.contains("refused");
+        is_told.then_some(())
+    });
+    let why = until("the reason by berth why", PATIENCE, || {
+        let nowhere = [
+            "--endpoints",
+            &store.url(),
+            "--host",
+            "unix:///nowhere/berth.sock",
+        ];
+        let why = berth().run(&[&nowhere[..], &["why", "fails"]].concat());
+        why.stdout.contains("unhealthy").then_some(why)
+    });
+    assert!(why.code == 1 && why.stdout.contains("refused"), "{}", why.stdout);
+    wait(&store, "fails", "");
+}
+
+#[test]
+fn a_process_that_is_killed_leaves_no_files() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let folder = scratch.join("temporary");
+    fs::create_dir(&folder).unwrap();
+    let url = store.url();
+    let words = [
+        "--endpoints",
+        &url,
+        "register",
+        "--name",
+        "db",
+        "--addr",
+        "10.0.0.5:5432",
+    ];
+    let mut command = berth().command(&words);
+    command.env("TMPDIR", &folder);
+    let mut process = Process::start(&mut command, &scratch.join("register.log"));
+    wait(&store, "db", "10.0.0.5:5432");
+    process.kill();
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
 }

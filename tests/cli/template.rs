@@ -123,11 +123,133 @@ fn templates_are_read_as_people_save_them() {
     made(b"\n").refused("a.tmpl: it is empty");
     made(b"\n{{getvv \"/x\"}}").refused("a.tmpl line 2: there is no function \"getvv\"");
     made(b"\n\n{{if}}").refused("a.tmpl line 3: ");
+    made(b"global\n{{end}}\nlisten web\n").refused("a.tmpl line 2: {{end}} is one too many");
+    made(b"global\n{{if true}}\nlisten web\n").refused("a.tmpl line 2: {{if}} has no {{end}}");
+    made(b"{{range gets \"/app/*\"}}\n{{.Valu}}{{end}}")
+        .refused("line 2: there is no .Valu, only .Key, .Value");
+    made(b"\n{{with json \"{}\"}}{{else}}{{(json \"{}\").x}}{{end}}")
+        .refused("line 2: (json \"{}\").x has no value");
     made(b"\n{{getv \"/x\"}}").refused("a.tmpl line 2: getv: there is no key /x");
     let nowhere = scratch.join("no/such/file");
     let pair = format!("{}:{}", source.display(), nowhere.display());
     fs::write(&source, "x").unwrap();
     run(&store, &["template", "--once", &pair]).refused("no/such/file: No such file");
+}
+
+#[test]
+fn words_of_consul_template_mean_what_they_mean_there() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    for (last, tag) in [(1, "release"), (2, "beta")] {
+        let id = format!("01234567890{last}");
+        let address = format!("10.0.0.{last}:80");
+        let ports = serde_json::json!([{"port": 80, "protocol": "tcp", "address": address}]);
+        let document = serde_json::json!({"service": "web", "name": "web", "id": id, "host": "h", "image": "",
+            "tags": [tag], "ports": ports, "state": "healthy", "reason": "", "since": ""});
+        set(
+            &store,
+            &format!("/services/_instances/web/{id}"),
+            &document.to_string(),
+        );
+        set(&store, &format!("/services/web/80-tcp.{id}"), &address);
+    }
+    set(&store, "/services/a.b/80-tcp", "10.0.0.3:80");
+    let source = scratch.join("a.tmpl");
+    let made = |text: &str| {
+        fs::write(&source, text).unwrap();
+        run(&store, &["template", &source.to_string_lossy()])
+    };
+    let list = |service: &str| {
+        made(&format!(
+            "{{{{range service {service}}}}}{{{{.Address}}}} {{{{end}}}}"
+        ))
+    };
+    for (service, wanted) in [
+        ("\"release.web\"", "10.0.0.1 "),
+        ("\"other.web\"", ""),
+        ("\"a.b\"", "10.0.0.3 "),
+        ("\"web|passing\"", "10.0.0.1 10.0.0.2 "),
+        ("\"beta.web\" \"passing\"", "10.0.0.2 "),
+    ] {
+        assert_eq!(list(service).ok(), wanted, "{service}");
+    }
+    list("\"web|any\"").refused("a.tmpl line 1: service: \"web|any\": only instances that work");
+    list("\"web@dc1\"").refused("write \"web\" without \"@dc1\"");
+    let chosen = "{{range service \"web\"}}{{if .Tags | contains \"beta\"}}{{.Address}}{{end}}{{end}}";
+    assert_eq!(made(chosen).ok(), "10.0.0.2");
+    made("{{range service \"web\"}}\n{{.NodeAddress}}{{end}}")
+        .refused("a.tmpl line 2: there is no .NodeAddress");
+    made("{{range services}}\n{{.Adress}}{{end}}").refused("a.tmpl line 2: there is no .Adress, only .name");
+    made("{{range tree \"/x\"}}{{end}}").refused("no function \"tree\": write gets \"/dir/*\"");
+}
+
+#[test]
+fn resources_of_confd_run() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    set(&store, "/prod/web/port", "80");
+    set(&store, "/prod/db/port", "5432");
+    set(&store, "/web/port", "1");
+    let folder = scratch.join("confd");
+    let place = |name: &str| scratch.join(name).display().to_string();
+    for below in ["conf.d", "templates"] {
+        fs::create_dir_all(folder.join(below)).unwrap();
+    }
+    let save = |name: &str, text: &str| fs::write(folder.join(name), text).unwrap();
+    save(
+        "templates/web.tmpl",
+        "{{getv \"/web/port\"}}{{range gets \"/*/port\"}} {{.Key}}{{end}}",
+    );
+    save(
+        "templates/all.tmpl",
+        "{{range gets \"/*/port\"}} {{.Key}}={{.Value}}{{end}}",
+    );
+    let resource = |src: &str, dest: &str, more: &str| {
+        format!(
+            "# ours\n[template]\nsrc = \"{src}\"\ndest = \"{}\"\n{more}",
+            place(dest)
+        )
+    };
+    let reload = format!("reload_cmd = \"cat {{{{.src}}}} >> {}\"\n", place("reloads"));
+    let web = "prefix = \"/prod\"\nkeys = [\"/web\"]\nmode = \"0600\"\ncheck_cmd = \"grep -q 80 {{.src}}\"\n";
+    save(
+        "conf.d/web.toml",
+        &resource("web.tmpl", "web.conf", &format!("{web}{reload}")),
+    );
+    save(
+        "conf.d/all.toml",
+        &resource("all.tmpl", "all.conf", "prefix = \"/prod\"\nkeys = [\"/\"]\n"),
+    );
+    let path = folder.display().to_string();
+    run(&store, &["template", "--once", &path]).ok();
+    let read = |name: &str| fs::read_to_string(scratch.join(name)).unwrap();
+    assert_eq!(read("web.conf"), "80 /web/port");
+    assert_eq!(read("all.conf"), " /db/port=5432 /web/port=80");
+    assert_eq!(read("reloads"), read("web.conf"));
+    let mode = fs::metadata(scratch.join("web.conf"))
+        .unwrap()
+        .permissions()
+        .mode();
+    assert_eq!(mode & 0o7777, 0o600);
+    // confd's own prefix goes before; it follows as other templates do.
+    save("confd.toml", "backend = \"etcdv2\"\nprefix = \"/test\"\n");
+    let all = folder.join("conf.d/all.toml").display().to_string();
+    let reload = format!("cp {{{{.src}}}} {}; test -e {{{{.dest}}}}", place("copy"));
+    let template = follow(&store, &scratch, &["--reload", &reload, &all]);
+    set(&store, "/test/a/port", "2");
+    wait_file(&scratch.join("copy"), " /a/port=2");
+    drop(template);
+    save(
+        "conf.d/web.toml",
+        &resource("web.tmpl", "web.conf", "owners = 1\n"),
+    );
+    run(&store, &["template", "--once", &path]).refused("web.toml line 5: unknown field `owners`");
+    let pair = format!("{all}:{}", place("x"));
+    run(
+        &store,
+        &["template", "--once", "--reload", "echo {{.scr}}", &pair],
+    )
+    .refused("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
 }
 
 /// A server that answers each request with its name.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use berth_harness::{Finished, Gate, Registry, Rules, run};
+use berth_harness::{Finished, Gate, Registry, Rules, full, run};
 
 use crate::debian13::Bench;
 use crate::programs::{LONG, clean, need};
@@ -153,15 +153,106 @@ fn a_failed_step_is_shown_with_its_line() {
         &refused.stderr,
         &["some/frontend", "only docker/dockerfile is understood"],
     );
-    let missing = bench.docker(&["build", "-f", "nothing", &folder]);
-    assert_ne!(missing.code, 0);
-    let context = format!("--build-context=more={folder}");
-    let refused = bench.docker(&["build", &context, &folder]);
+    let secret = bench.folder(
+        "secret",
+        &[
+            ("Dockerfile", "FROM base\nCOPY . /all\n"),
+            (".dockerignore", "*.log\n[secret.txt\n"),
+            ("secret.txt", "not to be sent"),
+        ],
+    );
+    let refused = bench.docker(&["build", &secret]);
     assert_ne!(refused.code, 0);
     contains(
         &refused.stderr,
-        &["failed to solve: Unimplemented: a further context (--build-context"],
+        &[r#".dockerignore: line 2: "[secret.txt" is no pattern"#],
     );
+    let missing = bench.docker(&["build", "-f", "nothing", &folder]);
+    assert_ne!(missing.code, 0);
+    bench.finish();
+}
+
+const CONTEXTS: &str = "\
+FROM nowhere.invalid/image AS made
+RUN false
+
+FROM tool:3
+COPY --from=source . /source/
+COPY --from=made /etc/passwd /made
+RUN --mount=type=bind,from=source,target=/m cat /m/a > /mounted
+CMD [\"cat\", \"/source/a\", \"/mounted\"]
+";
+
+#[test]
+fn further_contexts_are_folders_and_images() {
+    let bench = Bench::new();
+    let source = [
+        ("a", "from a folder\n"),
+        ("left", "x"),
+        (".dockerignore", "left\n"),
+    ];
+    let source = bench.folder("source", &source);
+    let folder = bench.folder("contexts", &[("Dockerfile", CONTEXTS), ("a", "another one\n")]);
+    let contexts = [
+        format!("--build-context=source={source}"),
+        "--build-context=tool:3=docker-image://base".to_owned(),
+        "--build-context=made=docker-image://base".to_owned(),
+    ];
+    let contexts = contexts.each_ref().map(String::as_str);
+    bench
+        .docker(&[&["build", "-t", "first"], &contexts[..], &[&folder]].concat())
+        .ok();
+    let mut berth = clean(env!("CARGO_BIN_EXE_berth"), bench.scratch.path());
+    berth.env("BERTH_HOST", bench.engine.host());
+    run(
+        berth.args(["build", "-t", "second"]).args(contexts).arg(&folder),
+        LONG,
+    )
+    .ok();
+    for image in ["first", "second"] {
+        assert_eq!(
+            bench.docker(&["run", "--rm", image]).ok(),
+            "from a folder\nfrom a folder",
+            "{image}"
+        );
+        let files = bench.docker(&["run", "--rm", image, "ls", "-A", "/source"]);
+        assert_eq!(files.ok(), ".dockerignore\na", "{image}");
+    }
+    bench.finish();
+}
+
+const SHARED: &str = "\
+services:
+  one:
+    build: {context: ., target: one, additional_contexts: {source: ./more}}
+    command: cat /word /a
+  two:
+    build: {context: ., target: two}
+    command: cat /word
+";
+
+/// Compose has both built at once, and newer versions send the folder once for both.
+#[test]
+fn two_services_share_a_folder() {
+    let bench = if full() { Bench::of_today() } else { Bench::new() };
+    let text = "FROM base AS one\nCOPY word /\nCOPY --from=source a /\nFROM base AS two\nCOPY word /\n";
+    let files = [
+        ("compose.yaml", SHARED),
+        ("Dockerfile", text),
+        ("word", "shared\n"),
+        ("more/a", "further\n"),
+    ];
+    let folder = bench.folder("shared", &files);
+    let compose = |arguments: &[&str]| {
+        let project = ["compose", "--project-directory", &folder];
+        bench.docker(&[&project, arguments].concat())
+    };
+    let up = compose(&["up", "--build"]);
+    contains(
+        up.ok(),
+        &["one-1  | shared", "one-1  | further", "two-1  | shared"],
+    );
+    compose(&["down", "-t", "0"]).ok();
     bench.finish();
 }
 
@@ -264,6 +355,114 @@ fn logins_reach_the_registry_of_a_base_image() {
     assert_ne!(refused.code, 0);
     contains(&refused.stderr, &["Dockerfile:1", "denied"]);
     drop((gate, registry));
+    bench.finish();
+}
+
+/// Docker Desktop leaves its name in the file when it goes.
+#[test]
+fn a_missing_program_for_passwords_is_no_harm() {
+    let bench = Bench::new();
+    let registry = Registry::start(&bench.scratch);
+    let name = format!("{}/team/base", registry.address());
+    bench.docker(&["tag", "base", &name]).ok();
+    bench.docker(&["push", &name]).ok();
+    bench.docker(&["rmi", &name]).ok();
+    let config = r#"{"auths": {"registry.example.org": {}}, "credsStore": "desktop"}"#;
+    for place in ["docker", ".docker"] {
+        let place = bench.scratch.join(place);
+        fs::create_dir_all(&place).unwrap();
+        fs::write(place.join("config.json"), config).unwrap();
+    }
+    let local = bench.folder("local", &[("Dockerfile", "FROM base\nRUN echo local\n")]);
+    let remote = format!("FROM {name}\nRUN echo remote\n");
+    let remote = bench.folder("remote", &[("Dockerfile", &remote)]);
+    let built = bench.docker(&["build", "--progress=plain", "--no-cache", &local]);
+    built.ok();
+    assert!(!built.stderr.contains("without a login"), "{}", built.stderr);
+    let built = bench.docker(&["build", "--progress=plain", "--no-cache", &remote]);
+    built.ok();
+    contains(
+        &built.stderr,
+        &["going on without a login", "docker-credential-desktop"],
+    );
+    bench.docker(&["rmi", "-f", &name]).ok();
+    let berth = |arguments: &[&str]| {
+        let mut berth = clean(env!("CARGO_BIN_EXE_berth"), bench.scratch.path());
+        run(berth.env("BERTH_HOST", bench.engine.host()).args(arguments), LONG)
+    };
+    for arguments in [&["pull", &name][..], &["build", &local], &["push", &name]] {
+        let done = berth(arguments);
+        done.ok();
+        let warned = done.stderr.matches("going on without a login").count();
+        assert_eq!(warned, 1, "{}", done.stderr);
+    }
+    berth(&[
+        "login",
+        "-u",
+        "ann",
+        "-p",
+        "secret",
+        &registry.address().to_string(),
+    ])
+    .refused("docker-credential-desktop");
+    drop(registry);
+    bench.finish();
+}
+
+const OF_SERVICES: &str = "\
+services:
+  app:
+    build:
+      context: .
+      additional_contexts: {tools: \"service:tools\"}
+    command: cat /word /tools
+  tools:
+    build: {context: tools}
+    command: cat /word
+";
+
+const OF_TARGETS: &str = r#"
+group "default" { targets = ["app"] }
+target "tools" { context = "tools" }
+target "app" {
+  contexts = { tools = "target:tools" }
+  tags = ["baked"]
+}
+"#;
+
+/// What one build makes is the context of another one: of buildx's bake, of Compose, and of `berth compose`.
+#[test]
+fn an_image_that_is_built_is_the_context_of_another_one() {
+    let bench = if full() { Bench::of_today() } else { Bench::new() };
+    let text = "FROM tools\nRUN echo app > /word\nCOPY --from=tools /word /tools\nCMD cat /word /tools\n";
+    let files = [
+        ("compose.yaml", OF_SERVICES),
+        ("docker-bake.hcl", OF_TARGETS),
+        ("Dockerfile", text),
+        ("tools/Dockerfile", "FROM base\nRUN echo tools > /word\n"),
+    ];
+    let folder = bench.folder("linked", &files);
+    let mut bake = bench.command(&["buildx", "bake", "--progress=plain"]);
+    run(bake.current_dir(&folder), LONG).ok();
+    assert_eq!(bench.docker(&["run", "--rm", "baked"]).ok(), "app\ntools");
+    let has = |shown: &Finished| {
+        let text = shown.ok().split_whitespace().collect::<Vec<_>>().join(" ");
+        contains(&text, &["app-1 | app", "app-1 | tools", "tools-1 | tools"]);
+    };
+    let project = ["compose", "--project-directory", &folder];
+    let (up, down) = (["up", "--build"], ["down", "-t", "0", "--rmi", "all"]);
+    // Compose of Debian 13 does not know contexts of services.
+    if full() {
+        has(&bench.docker(&[&project[..], &up].concat()));
+        bench.docker(&[&project[..], &down].concat()).ok();
+    }
+    let berth = |words: &[&str]| {
+        let mut berth = clean(env!("CARGO_BIN_EXE_berth"), bench.scratch.path());
+        berth.env("BERTH_HOST", bench.engine.host());
+        run(berth.current_dir(&folder).arg("compose").args(words), LONG)
+    };
+    has(&berth(&up));
+    berth(&["down", "-t", "0"]).ok();
     bench.finish();
 }
 

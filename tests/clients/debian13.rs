@@ -9,8 +9,20 @@ use berth_harness::{Berth, Engine, Finished, Scratch, busybox_rootfs, need_root,
 
 use crate::programs::{LONG, clean, installed, need, source};
 
+/// The same programs as they are today. Debian's next release changes from day to day.
+pub(crate) fn current_programs() -> PathBuf {
+    need("/usr/bin/apt-get", "apt");
+    installed("docker-debian-sid", |folder| {
+        let mut script = Command::new(source("debian13.sh"));
+        script
+            .arg(folder)
+            .args(["--suite", "sid", "docker-cli", "docker-buildx", "docker-compose"]);
+        script
+    })
+}
+
 /// The folder with the programs; they run on Debian 12, too.
-fn programs() -> PathBuf {
+pub(crate) fn programs() -> PathBuf {
     need("/usr/bin/apt-get", "apt");
     installed("docker-debian-13", |folder| {
         let mut script = Command::new(source("debian13.sh"));
@@ -35,8 +47,16 @@ impl Bench {
 
     /// The same with further flags of the engine.
     pub(crate) fn with(flags: &[&str]) -> Self {
+        Self::of(programs(), flags)
+    }
+
+    /// The same with the programs of today.
+    pub(crate) fn of_today() -> Self {
+        Self::of(current_programs(), &[])
+    }
+
+    fn of(programs: PathBuf, flags: &[&str]) -> Self {
         need_root();
-        let programs = programs();
         let scratch = Scratch::new();
         let plugins = scratch.join("docker/cli-plugins");
         fs::create_dir_all(&plugins).unwrap();

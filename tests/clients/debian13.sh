@@ -1,9 +1,15 @@
 #!/bin/sh
-# debian13.sh FOLDER [--whole] PACKAGE...: unpacks packages of Debian 13 into FOLDER, whatever release this host has; with
-# --whole also what they depend on. Nothing is installed and no package's script runs. Needs apt and dpkg.
+# debian13.sh FOLDER [--suite NAME] [--whole] PACKAGE...: unpacks packages of Debian 13, or of another suite such as sid, into
+# FOLDER, whatever release this host has; with --whole also what they depend on. Nothing is installed and no package's script
+# runs. Needs apt and dpkg.
 set -eu
 folder=$1
 shift
+suite=trixie
+if [ "$1" = --suite ]; then
+    suite=$2
+    shift 2
+fi
 state=$folder/apt
 mkdir -p "$state/lists/partial" "$state/archives/partial"
 : > "$state/status"
@@ -18,7 +24,7 @@ if [ -z "$mirror" ]; then
     apt-get -qq update
     mirror=$(mirror)
 fi
-echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" > "$state/sources.list"
+echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main" > "$state/sources.list"
 
 apt() {
     apt-get -qq -o Dir::Etc::SourceList="$state/sources.list" -o Dir::Etc::SourceParts=- \

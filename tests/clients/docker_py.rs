@@ -20,7 +20,7 @@ const PINS: &[&str] = &[
 ];
 
 /// The folder of the newest client.
-fn newest() -> PathBuf {
+pub(crate) fn newest() -> PathBuf {
     need("/usr/bin/pip3", "python3-pip");
     installed("docker-py-7.1.0", |folder| {
         let mut pip = Command::new(PYTHON);

@@ -7,11 +7,13 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod buildx;
+mod compose_files;
 mod debian13;
 mod discovery;
 mod docker_py;
 mod etcdctl;
 mod etcdctl_more;
+mod hosts;
 mod libkv;
 mod network;
 mod node;

@@ -27,6 +27,7 @@ mod proxy;
 mod quorum;
 mod recorder;
 mod replay;
+mod restored;
 mod srv;
 mod strangers;
 mod upgrade;

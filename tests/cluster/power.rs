@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Disk, Scratch, need_root, until};
+use berth_harness::{Cluster, Disk, Scratch, need_root, request, until};
 
 use crate::nemesis::pass;
 use crate::recorder::{MARK, check, recorded};
@@ -124,6 +124,70 @@ fn a_leader_whose_disk_is_full_makes_way_and_comes_back() {
         }
     });
     check(&history, &cluster);
+    drop(cluster);
+}
+
+/// Seconds that the leader is looked at while all disks are full: it changed every second once.
+const RESTS: u64 = 6;
+
+#[test]
+fn where_all_disks_are_full_the_leader_stays_and_reads_go_on() {
+    need_root();
+    let _turn = turn();
+    let scratch = Scratch::new();
+    let disks = disks(&scratch);
+    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
+    cluster.wait_all();
+    let clients = cluster.clients();
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let ask = |at: usize, method: &str, key: &str, body: &str| {
+        let target = format!("/v2/keys{key}");
+        request(clients[at], method, &target, &form, body.as_bytes()).unwrap()
+    };
+    assert_eq!(ask(0, "PUT", "/kept", "value=1&ttl=600").status, 201);
+    let fillers: Vec<_> = disks.iter().map(Disk::fill).collect();
+    for at in 0..3 {
+        until("a refused write", Duration::from_secs(30), || {
+            let refused = ask(at, "PUT", "/new", "value=1");
+            (refused.status == 503 && refused.text().contains("the disk is full")).then_some(())
+        });
+    }
+    until("a leader that stays", Duration::from_secs(30), || {
+        let stays = |at| cluster.log(at).contains("no other member has room");
+        (0..3).any(stays).then_some(())
+    });
+    let term = || {
+        ask(0, "GET", "/kept", "")
+            .header("x-raft-term")
+            .unwrap()
+            .to_owned()
+    };
+    let (begun, first) = (Instant::now(), term());
+    until("some seconds", Duration::from_secs(RESTS + 30), || {
+        for at in 0..3 {
+            assert_eq!(ask(at, "GET", "/kept?quorum=true", "").status, 200);
+            assert_eq!(ask(at, "PUT", "/new", "value=1").status, 503);
+            let renewal = ask(at, "PUT", "/kept", "refresh=true&ttl=600&prevExist=true");
+            assert_eq!(renewal.status, 200, "{}", renewal.text());
+        }
+        (begun.elapsed() > Duration::from_secs(RESTS)).then_some(())
+    });
+    assert_eq!(term(), first, "another one leads");
+    // Room at one member that does not lead is enough: it is asked to.
+    let leader = cluster.leader();
+    std::fs::remove_file(&fillers[(leader + 1) % 3]).unwrap();
+    until(
+        "a write with one disk that has room",
+        Duration::from_secs(30),
+        || {
+            crate::workload::put(clients[leader], "/new", "1")
+                .filter(|_| cluster.leader_now() != Some(leader))
+        },
+    );
+    for at in [leader, (leader + 2) % 3] {
+        std::fs::remove_file(&fillers[at]).unwrap();
+    }
+    cluster.wait_all();
     drop(cluster);
 }
 

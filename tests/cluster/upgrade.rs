@@ -154,8 +154,7 @@ fn members_are_upgraded_one_after_the_other_to_a_newer_version_of_the_protocol()
 
 /// Asks a member for two writes in one step.
 fn transact(cluster: &Cluster, at: usize) -> Response {
-    let body =
-        r#"{"writes":[{"action":"set","key":"/a","ttl":1000},{"action":"set","key":"/b","lease":"/a"}]}"#;
+    let body = r#"{"writes":[{"action":"set","key":"/a"},{"action":"set","key":"/b"}]}"#;
     cluster.ask_json(at, "POST", "/berth/transaction", body)
 }
 
@@ -166,7 +165,8 @@ fn transactions_are_taken_once_the_last_member_is_upgraded() {
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let doors: Vec<_> = (0..3).map(|at| Door::open(&lan, at, (1, 1))).collect();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
+    let flags = [&QUICK[..], &["--snapshot-count", "20"]].concat();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &flags);
     lan.within(|| {
         cluster.wait_all();
         for at in 0..3 {
@@ -191,7 +191,10 @@ fn transactions_are_taken_once_the_last_member_is_upgraded() {
                 (transact(&cluster, at).status == 200).then_some(())
             });
         }
-        // Who starts while another is away has not heard of that one, but of what was written.
+        // Who starts while another is away has not heard of that one, but knows what was written, though that went into snapshots.
+        for number in 0..50 {
+            assert!(crate::workload::put(cluster.client(0), "/single", &number.to_string()).is_some());
+        }
         cluster.kill(2);
         cluster.stop(0);
         cluster.restart(0);

@@ -6,9 +6,12 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use berth_harness::until;
+use berth_harness::{Berth, until};
+use nix::sys::signal::Signal;
 
+use crate::elections::Candidates;
 use crate::hosts::{HOSTS, Hosts, ttl};
+use crate::locks::Contenders;
 use crate::look::{Found, Questions, Seen, Watchman, by_dns, by_http};
 use crate::owners::{Owner, Owners};
 
@@ -37,6 +40,8 @@ struct Container {
 /// What happened so far.
 pub(crate) struct Story {
     watchman: Watchman,
+    contenders: Contenders,
+    candidates: Candidates,
     hosts: Hosts,
     random: fastrand::Rng,
     containers: Vec<Container>,
@@ -68,11 +73,14 @@ impl Difference {
 }
 
 impl Story {
-    pub(crate) fn new(hosts: Hosts, seed: u64, each: usize) -> Story {
+    pub(crate) fn new(berth: &Berth, hosts: Hosts, seed: u64, each: usize) -> Story {
         let owners = Owners::default();
+        let (contenders, candidates) = (hosts.contend(berth), hosts.elect(berth));
         let watchman = hosts.within(|| Watchman::start(owners.clone()));
         Story {
             watchman,
+            contenders,
+            candidates,
             hosts,
             random: fastrand::Rng::with_seed(seed),
             containers: Vec::new(),
@@ -151,6 +159,42 @@ impl Story {
             };
             *self.deeds.entry(what).or_default() += 1;
         }
+        for what in [self.disturb_lock(), self.disturb_election()] {
+            *self.deeds.entry(what).or_default() += 1;
+        }
+    }
+
+    /// Whoever may hold the lock is killed, or stands still until the next time.
+    fn disturb_lock(&mut self) -> &'static str {
+        for host in 0..HOSTS {
+            self.contenders.signal(host, Signal::SIGCONT);
+        }
+        let (host, signal) = self.victim();
+        self.contenders.signal(host, signal);
+        if signal == Signal::SIGKILL {
+            "client of the lock killed"
+        } else {
+            "client of the lock stopped"
+        }
+    }
+
+    /// The same for whoever may lead.
+    fn disturb_election(&mut self) -> &'static str {
+        for host in 0..HOSTS {
+            self.candidates.signal(host, Signal::SIGCONT);
+        }
+        let (host, signal) = self.victim();
+        self.candidates.signal(host, signal);
+        if signal == Signal::SIGKILL {
+            "candidate killed"
+        } else {
+            "candidate stopped"
+        }
+    }
+
+    fn victim(&mut self) -> (u8, Signal) {
+        let signals = [Signal::SIGKILL, Signal::SIGSTOP];
+        (self.random.u8(0..HOSTS), signals[self.random.usize(0..2)])
     }
 
     fn change_containers(&mut self) -> &'static str {
@@ -303,6 +347,10 @@ impl Story {
 
     /// Removes everything, and fails if any answer named another service's address.
     pub(crate) fn finish(self) {
+        let turns = self.contenders.finish();
+        let leaders = self.candidates.finish();
+        println!("{turns} turns at the lock, {leaders} leaders");
+        assert!(turns > 0 && leaders > 0);
         let Seen { answers, strangers } = self.watchman.end();
         println!("{answers} answers in between");
         self.hosts.finish();

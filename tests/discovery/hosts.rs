@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use berth_harness::{Berth, Cluster, Engine, Lan, Scratch, busybox_rootfs, request_unix, rounds};
 use serde_json::Value;
 
+use crate::elections::Candidates;
+use crate::locks::Contenders;
+
 /// How many hosts there are: one may be lost.
 pub(crate) const HOSTS: u8 = 3;
 
@@ -43,6 +46,12 @@ pub(crate) struct Hosts {
     _scratch: Scratch,
 }
 
+/// The members' URLs.
+fn urls(cluster: &Cluster) -> String {
+    let urls = cluster.clients().into_iter().map(|at| format!("http://{at}"));
+    urls.collect::<Vec<_>>().join(",")
+}
+
 impl Hosts {
     /// Starts members, then engines, then imports the image `app` into each.
     pub(crate) fn start(berth: &Berth) -> Hosts {
@@ -54,16 +63,7 @@ impl Hosts {
             cluster.wait_all();
             cluster
         });
-        let stores: Vec<String> = cluster
-            .clients()
-            .iter()
-            .map(|at| format!("http://{at}"))
-            .collect();
-        let (stores, ttl, dns) = (
-            stores.join(","),
-            ttl().to_string(),
-            format!("0.0.0.0:{ENGINE_DNS}"),
-        );
+        let (stores, ttl, dns) = (urls(&cluster), ttl().to_string(), format!("0.0.0.0:{ENGINE_DNS}"));
         let flags = ["--store", &stores, "--ttl", &ttl, "--listen-dns", &dns];
         let mut hosts = Hosts {
             hosts: Vec::new(),
@@ -123,6 +123,18 @@ impl Hosts {
             }
         }
         (http, dns)
+    }
+
+    /// Starts clients on all hosts that take turns at a lock.
+    pub(crate) fn contend(&self, berth: &Berth) -> Contenders {
+        let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
+        Contenders::start(berth, &hosts, &urls(&self.cluster))
+    }
+
+    /// Starts clients on all hosts that stand for an election.
+    pub(crate) fn elect(&self, berth: &Berth) -> Candidates {
+        let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
+        Candidates::start(berth, &hosts, &urls(&self.cluster))
     }
 
     /// Runs `work` where every host is reached.

@@ -1,9 +1,13 @@
-//! Service discovery on three hosts that fail: engines, members, hosts and containers end at random, and HTTP and DNS tell the truth.
+//! Service discovery on three hosts that fail: engines, members, hosts, containers, holders of a lock and leaders of an election end at
+//! random. HTTP and DNS tell the truth, and no two hold the lock or lead at once.
 #![allow(clippy::print_stdout, reason = "a test says what it measured")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
+mod clients;
 mod deeds;
+mod elections;
 mod hosts;
+mod locks;
 mod look;
 mod owners;
 
@@ -37,7 +41,7 @@ fn names_lead_to_what_runs_whatever_fails() {
     let seed = seed();
     println!("again: BERTH_FAULT_SEED={seed}");
     let hosts = Hosts::start(&berth());
-    let mut story = Story::new(hosts, seed, rounds(CONTAINERS, CONTAINERS_IN_FULL));
+    let mut story = Story::new(&berth(), hosts, seed, rounds(CONTAINERS, CONTAINERS_IN_FULL));
     story.fill();
     story.settle();
     // The first member of every engine's list, which all of them follow by now, falls silent.

@@ -269,3 +269,54 @@ fn hostile_archives_and_links_stay_inside() {
     docker.ok(&["rm", "-f", "box"]);
     bench.finish();
 }
+
+#[test]
+fn a_new_container_has_its_working_directory() {
+    let bench = Bench::new();
+    let docker = &bench.docker;
+    let file = bench.scratch.join("program");
+    fs::write(&file, "echo works").unwrap();
+    for name in ["root", "user"] {
+        let create = ["create", "--name", name, "-w", "/a/b"];
+        let user = if name == "user" { &["-u", "app"][..] } else { &[] };
+        docker.ok(&[&create, user, &["app", "sh", "program"]].concat());
+        docker.ok(&["cp", &file.to_string_lossy(), &format!("{name}:/a/b/")]);
+        assert_eq!(docker.ok(&["start", "-a", name]), "works");
+        docker.ok(&["rm", name]);
+    }
+    bench.finish();
+}
+
+#[test]
+fn names_and_servers_of_a_stopped_container_can_be_copied() {
+    let bench = Bench::new();
+    let docker = &bench.docker;
+    let words = [
+        "run",
+        "--name",
+        "web",
+        "--hostname",
+        "web.example.com",
+        "--dns",
+        "10.1.1.1",
+        "app",
+        "true",
+    ];
+    docker.ok(&words);
+    let place = bench.scratch.join("copies");
+    fs::create_dir(&place).unwrap();
+    docker.ok(&["cp", "web:/etc", &place.join("etc").to_string_lossy()]);
+    for (name, line) in [
+        ("hosts", "web.example.com web\n"),
+        ("hostname", "web.example.com\n"),
+        ("resolv.conf", "nameserver 10.1.1.1\n"),
+    ] {
+        let copy = place.join(name);
+        docker.ok(&["cp", &format!("web:/etc/{name}"), &copy.to_string_lossy()]);
+        assert!(text(&copy).contains(line), "{name}: {}", text(&copy));
+        assert_eq!(text(&place.join("etc").join(name)), text(&copy));
+    }
+    assert!(text(&place.join("etc/passwd")).contains("root"));
+    docker.ok(&["rm", "web"]);
+    bench.finish();
+}

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Process, run, until};
+use berth_harness::{Process, request_unix, run, until};
 
 use crate::{Bench, berth, skipped};
 
@@ -173,6 +173,36 @@ fn what_fails_is_said_and_leaves_nothing() {
     if !skipped("dockerd keeps the containers of failed steps") {
         assert_eq!(docker.ok(&["ps", "-aq"]), "");
     }
+    bench.finish();
+}
+
+/// What it was to keep out is not known, and may be a secret.
+#[test]
+fn an_ignore_file_that_cannot_be_read_is_refused_by_all_builders() {
+    let bench = Bench::new();
+    let files = [
+        ("Dockerfile", "FROM app\nCOPY . /all"),
+        (".dockerignore", "# keys\n[secret.txt\n"),
+        ("secret.txt", "not to be sent"),
+    ];
+    let folder = text(&folder(&bench, "secret", &files));
+    assert_ne!(bench.docker.run(&["build", "-t", "leaky", &folder]).code, 0);
+    if !skipped("the command `berth`, and words of its engine") {
+        let words = r#".dockerignore: line 2: "[secret.txt" is no pattern: its [ has no ] behind it"#;
+        let host = bench.engine.host();
+        let mut own = berth().command(&["--host", &host, "build", "-t", "leaky", &folder]);
+        run(&mut own, PATIENCE).refused(words);
+        // A client that sends all there is leaves the reading to the engine.
+        let mut archive = Command::new("tar");
+        archive.args(["-C", &folder, "-c", "."]);
+        let archive = archive.output().unwrap().stdout;
+        let tar = [("content-type", "application/x-tar")];
+        let socket = bench.engine.socket();
+        let answer = request_unix(&socket, "POST", "/build?t=leaky", &tar, &archive).unwrap();
+        let said = answer.text().replace('\\', "");
+        assert!(said.contains(words), "{said}");
+    }
+    assert_ne!(bench.docker.run(&["image", "inspect", "leaky"]).code, 0);
     bench.finish();
 }
 

@@ -1,9 +1,8 @@
 //! Dockerfiles of the kinds that public projects have. Each is built by the stock client, and the image must be the one
 //! that dockerd makes: files with their modes, owners and contents, and the configuration. `cases/builds/` holds them with
 //! what dockerd made; `corpus/cases.rs` tells how they are written, and `REFERENCE` and `RECORD` are as in
-//! `differential.rs`. With `BERTH_TEST_FULL=1` buildah builds them as well.
+//! `differential.rs`.
 
-mod buildah;
 mod cases;
 pub(crate) mod server;
 
@@ -14,11 +13,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_harness::{SavedImage, SavedImages, full, own_network, run, tools_rootfs};
+use berth_harness::{SavedImage, SavedImages, own_network, run, tools_rootfs};
 use serde_json::{Value, json};
 
 use crate::Bench;
-use buildah::Buildah;
 use cases::{Builder, Case, UNEXPLAINED, file, folder, parse, render};
 use server::Server;
 
@@ -29,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const AT_ONCE: usize = 4;
 
 /// Files with cases.
-const FILES: [&str; 8] = [
+const FILES: [&str; 16] = [
     "languages",
     "servers",
     "stages",
@@ -38,6 +36,14 @@ const FILES: [&str; 8] = [
     "copies",
     "writing",
     "newer",
+    "lines",
+    "scopes",
+    "places",
+    "ignored",
+    "parents",
+    "settings",
+    "mounting",
+    "mistakes",
 ];
 
 /// What stands for the tools of languages and distributions, and under which names.
@@ -88,6 +94,13 @@ const NAMES: [&str; 40] = [
 /// The images that cases begin with.
 const BASES: &str = include_str!("cases/builds/bases.txt");
 
+/// Where BuildKit mounts something for commands, which it leaves in the image.
+const PLACES: [&str; 3] = [
+    "/dev directory 0755 0:0",
+    "/proc directory 0755 0:0",
+    "/sys directory 0755 0:0",
+];
+
 /// Fields of the configuration that are compared.
 const FIELDS: [&str; 12] = [
     "Cmd",
@@ -104,8 +117,8 @@ const FIELDS: [&str; 12] = [
     "WorkingDir",
 ];
 
-/// Writes an archive with the images that cases begin with, and gives it with their names.
-fn bases(bench: &Bench) -> (PathBuf, Vec<&'static str>) {
+/// Writes an archive with the images that cases begin with.
+fn bases(bench: &Bench) -> PathBuf {
     let place = bench.scratch.join("bases");
     std::fs::create_dir(&place).unwrap();
     std::fs::rename(
@@ -115,7 +128,7 @@ fn bases(bench: &Bench) -> (PathBuf, Vec<&'static str>) {
     .unwrap();
     let sum = run(Command::new("sha256sum").arg(place.join("layer.tar")), PATIENCE);
     let layer = format!("sha256:{}", sum.stdout.split(' ').next().unwrap());
-    let (mut manifest, mut all) = (Vec::new(), Vec::new());
+    let mut manifest = Vec::new();
     for (number, line) in BASES.lines().filter(|line| !line.starts_with('#')).enumerate() {
         let (names, config) = line.split_once(" | ").unwrap();
         let names: Vec<&str> = names.split(' ').collect();
@@ -131,7 +144,6 @@ fn bases(bench: &Bench) -> (PathBuf, Vec<&'static str>) {
         let file = format!("{number}.json");
         std::fs::write(place.join(&file), document.to_string()).unwrap();
         manifest.push(json!({ "Config": file, "RepoTags": names, "Layers": ["layer.tar"] }));
-        all.extend(names);
     }
     std::fs::write(place.join("manifest.json"), Value::from(manifest).to_string()).unwrap();
     let archive = bench.scratch.join("bases.tar");
@@ -141,7 +153,7 @@ fn bases(bench: &Bench) -> (PathBuf, Vec<&'static str>) {
         PATIENCE,
     );
     assert_eq!(packed.code, 0, "{}", packed.stderr);
-    (archive, all)
+    archive
 }
 
 /// This machine's, as images name it.
@@ -153,24 +165,45 @@ fn architecture() -> &'static str {
     }
 }
 
+/// Whether the client asks for BuildKit.
+fn by_buildkit() -> bool {
+    std::env::var_os("BUILDKIT").is_some()
+}
+
+/// Takes away the first line if it names docker's own frontend. BuildKit would fetch that from a registry, and has one, too.
+fn drop_syntax(dockerfile: &Path) {
+    let text = std::fs::read_to_string(dockerfile).unwrap_or_default();
+    if let Some((first, rest)) = text.split_once('\n')
+        && first.contains("syntax=docker/dockerfile")
+    {
+        std::fs::write(dockerfile, rest).unwrap();
+    }
+}
+
 /// Builds all cases, and gives what each one has become or how it has failed.
 fn build_all(bench: &Bench, server: &Server, cases: &[Case]) -> Vec<String> {
     let next = AtomicUsize::new(0);
+    let is_buildkit = bench.engine.is_reference() && by_buildkit();
+    let buildkit = if by_buildkit() { "1" } else { "0" };
     let work = || {
         let mut failures = BTreeMap::new();
         while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
             let place = bench.scratch.join(&case.name());
             folder(case, &place, &server.address());
+            if is_buildkit {
+                drop_syntax(&place.join("Dockerfile"));
+            }
             let tag = format!("case/{}:1", case.name());
             let mut command = bench.docker.command(&["build", "-t", &tag]);
             command
-                .env("DOCKER_BUILDKIT", "0")
+                .env("DOCKER_BUILDKIT", buildkit)
                 .args(case.flags(&server.address()))
                 .arg(".")
                 .current_dir(&place);
             let built = run(&mut command, PATIENCE);
             if built.code != 0 {
                 let said = built.stderr.replace(&server.address(), "SERVER");
+                let said = without_paths(&said, &bench.scratch.path().to_string_lossy());
                 failures.insert(case.name(), format!("= {}\n{}", built.code, last_line(&said)));
             }
         }
@@ -195,11 +228,25 @@ fn build_all(bench: &Bench, server: &Server, cases: &[Case]) -> Vec<String> {
     assert_eq!(saved.code, 0, "{}", saved.stderr);
     let images = SavedImages::read(&archive, &bench.scratch.join("built"));
     let base = images.get("scratch-base:1");
+    let places: &[&str] = if is_buildkit { &PLACES } else { &[] };
     let answer = |case: &Case| match failures.get(&case.name()) {
         Some(failure) => failure.clone(),
-        None => described(images.get(&format!("case/{}:1", case.name())), base),
+        None => {
+            let image = images.get(&format!("case/{}:1", case.name()));
+            without(&described(image, base), places)
+        }
     };
     cases.iter().map(answer).collect()
+}
+
+/// A message in which `SCRATCH` stands for every path below a folder that has another name each time.
+fn without_paths(said: &str, folder: &str) -> String {
+    let mut parts = said.split(folder);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |done, part| {
+        let end = part.find([' ', ':', '\n']).unwrap_or(part.len());
+        done + "SCRATCH" + &part[end..]
+    })
 }
 
 /// The end of what a client says tells why; notes in front of it differ from version to version.
@@ -250,6 +297,12 @@ fn described(image: &SavedImage, base: &SavedImage) -> String {
     text
 }
 
+/// The same without some lines.
+fn without(described: &str, lines: &[&str]) -> String {
+    let all = described.split_inclusive('\n');
+    all.filter(|line| !lines.contains(&line.trim_end())).collect()
+}
+
 /// Compares answers with what is written, and writes them anew if that is asked for.
 fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, answers: Vec<String>) {
     let record = std::env::var_os("RECORD").is_some();
@@ -258,7 +311,8 @@ fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, answers: Vec
     for (case, seen) in cases.zip(answers) {
         let wanted = case.wanted(builder);
         // Each has its own words for a failure.
-        let both_fail = builder == Builder::Buildah && seen.starts_with("= ") && wanted.starts_with("= ");
+        let has_own_words = builder == Builder::Buildkit;
+        let both_fail = has_own_words && seen.starts_with("= ") && wanted.starts_with("= ");
         if seen == wanted || both_fail {
             continue;
         }
@@ -285,7 +339,7 @@ fn dockerfiles_of_all_kinds() {
     // What cases fetch is served in a network of their own.
     own_network();
     let bench = Bench::new();
-    let (archive, names) = bases(&bench);
+    let archive = bases(&bench);
     bench.docker.ok(&["load", "-q", "-i", &archive.to_string_lossy()]);
     let server = Server::start(Vec::new());
     let read = |name| std::fs::read_to_string(file(name)).unwrap();
@@ -296,16 +350,12 @@ fn dockerfiles_of_all_kinds() {
         files = BTreeMap::from([("one", cases.clone())]);
     }
     let answers = build_all(&bench, &server, &cases);
-    let builder = if bench.engine.is_reference() {
-        Builder::Dockerd
-    } else {
-        Builder::Berth
+    let builder = match (bench.engine.is_reference(), by_buildkit()) {
+        (true, true) => Builder::Buildkit,
+        (true, false) => Builder::Dockerd,
+        (false, _) => Builder::Berth,
     };
     compare(&mut files, builder, answers);
-    if full() && builder == Builder::Berth {
-        let buildah = Buildah::new(&bench, &archive, &names);
-        compare(&mut files, Builder::Buildah, buildah.build_all(&server, &cases));
-    }
     bench.finish();
 }
 
@@ -316,6 +366,13 @@ fn builds_are_written_as_they_are_read() {
         let text = std::fs::read_to_string(file(name)).unwrap();
         let cases = parse(&text);
         assert_eq!(render(&cases), text, "{name}");
+        for case in &cases {
+            assert!(
+                case.says_where_it_fails(),
+                "{}: the message needs a line",
+                case.title
+            );
+        }
         names.extend(cases.iter().map(Case::name));
     }
     let count = names.len();

@@ -228,6 +228,16 @@ fn security_options_of_every_form() {
         own.stderr
     );
     assert_eq!(status(&bench, &["--security-opt", &option], "Seccomp"), "2");
+    if !bench
+        .engine
+        .differs("dockerd says nothing of calls that nobody knows")
+    {
+        fs::write(&profile, text.replace("mkdirat", "mkdri")).unwrap();
+        let made = bench
+            .docker
+            .run(&["create", "--security-opt", &option, "app", "true"]);
+        assert!(made.stderr.contains("no effect on them: mkdri"), "{made:?}");
+    }
     fs::write(&profile, r#"{"defaultAction":"SCMP_ACT_NONSENSE"}"#).unwrap();
     refused(&bench, &["--security-opt", &option], "seccomp");
     bench.finish();

@@ -5,7 +5,6 @@
 )]
 
 use std::fs::File;
-use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -21,33 +20,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Room for a debug build of the engine's own image too; the file behind it is sparse.
 const MEBIBYTES: u64 = 1024;
-
-/// Takes all the room that there is. Gives the file that has it.
-fn fill(disk: &Path) -> std::path::PathBuf {
-    let path = disk.join("fill");
-    // In quick large pieces first, then to the last byte.
-    for piece in ["256M", "16M", "1M", "64K"] {
-        let mut size = std::fs::metadata(&path).map_or(0, |file| file.len());
-        loop {
-            let mut command = Command::new("fallocate");
-            command
-                .arg("-o")
-                .arg(size.to_string())
-                .arg("-l")
-                .arg(piece)
-                .arg(&path);
-            if run(&mut command, PATIENCE).code != 0 {
-                break;
-            }
-            size = std::fs::metadata(&path).unwrap().len();
-        }
-    }
-    let mut file = File::options().append(true).create(true).open(&path).unwrap();
-    while file.write_all(&[0; 512]).is_ok() {}
-    // What is written late must have failed by now as well.
-    drop(file.sync_all());
-    path
-}
 
 /// An engine whose data is on a small disk.
 struct Small {
@@ -108,49 +80,45 @@ fn a_full_disk_stops_nothing_that_runs_and_is_no_end() {
     docker.ok(&["run", "-d", "--name", "stays", "app", "sleep", "1000"]);
     let talk = "trap 'exit 5' TERM; while true; do echo word; sleep 0.02; done";
     docker.ok(&["run", "-d", "--name", "talks", "app", "sh", "-c", talk]);
+    let talk = "while true; do seq 200; sleep 0.02; done";
+    docker.ok(&["run", "-d", "--name", "tells", "app", "sh", "-c", talk]);
     docker.ok(&["create", "--name", "waits", "app", "sleep", "1000"]);
-    let full = fill(&small.scratch.join("engine"));
-    // The database may have some room of its own for the first few.
-    let refused = until("a create to be refused", PATIENCE, || {
-        let made = docker.run(&["create", "app", "true"]);
-        (made.code != 0).then_some(made)
-    });
-    assert!(
-        refused.stderr.contains("No space left on device"),
-        "{}",
-        refused.stderr
-    );
-    // There may be room for a few letters.
-    let long = "x".repeat(8000);
-    let refused = docker.run(&["rename", "waits", &long]);
-    assert_ne!(refused.code, 0, "what cannot be put on record is not renamed");
-    assert_eq!(small.state("waits"), "created 0");
-    assert_ne!(docker.run(&["inspect", &long]).code, 0);
+    let full = small.disk.as_ref().unwrap().fill();
+    // The records have room of their own, the files of a container need some.
+    docker.ok(&["create", "--name", "new", "app", "true"]);
+    docker.ok(&["rename", "new", "renamed"]);
     let refused = docker.run(&["start", "waits"]);
-    assert_ne!(refused.code, 0, "what cannot be put on record is not started");
+    assert_ne!(refused.code, 0, "there is no room for its files");
     assert!(
         refused.stderr.contains("No space left on device"),
         "{}",
         refused.stderr
     );
     assert_eq!(docker.ok(&["exec", "stays", "echo", "there"]), "there");
-    assert_eq!(docker.ok(&["ps", "--format", "{{.Names}}"]), "talks\nstays");
+    assert_eq!(
+        docker.ok(&["ps", "--format", "{{.Names}}"]),
+        "tells\ntalks\nstays"
+    );
     assert!(docker.ok(&["logs", "talks"]).starts_with("word\nword\n"));
     docker.ok(&["stop", "talks"]);
     assert_eq!(small.state("talks"), "exited 5");
-    // An engine starts without room as well, and takes over what runs.
-    small.engine.kill();
-    small.engine.restart();
+    // An engine starts without room as well, again and again, and takes over what runs.
+    for _ in 0..3 {
+        small.engine.kill();
+        small.engine.restart();
+    }
+    assert_eq!(small.state("renamed"), "created 0");
     assert_eq!(docker.ok(&["exec", "stays", "echo", "there"]), "there");
-    assert_eq!(
-        small.state("talks"),
-        "exited 5",
-        "this was worth the room that is kept"
-    );
+    assert_eq!(small.state("talks"), "exited 5");
     assert_eq!(small.state("waits"), "created 128");
     docker.ok(&["rm", "talks"]);
     std::fs::remove_file(full).unwrap();
-    // There is room again: everything works without another start of the engine.
+    // There is room again: everything works without another start of the engine, and the log says what it lacks.
+    let missing = "lines are missing here: No space left on device";
+    until("a log to tell of lost lines", PATIENCE, || {
+        let told = docker.run(&["logs", "tells"]).stderr;
+        told.contains(missing).then_some(())
+    });
     until("a container to run", PATIENCE, || {
         let ran = docker.run(&["run", "--rm", "app", "echo", "again"]);
         (ran.code == 0).then_some(())

@@ -35,7 +35,7 @@ enum Step {
     Asked,
     /// Overlay has used its work directory.
     RootMounted,
-    /// The database has the plan.
+    /// The records have the plan.
     PlanRecorded,
     /// The files that name things are written.
     FilesWritten,
@@ -73,7 +73,7 @@ impl Step {
 /// The places where the steps of a start show, and what was there before.
 struct Watch {
     directory: PathBuf,
-    database: PathBuf,
+    records: PathBuf,
     recorded: SystemTime,
     cgroups: Vec<PathBuf>,
     bridge: PathBuf,
@@ -84,6 +84,12 @@ struct Watch {
     process: Option<PathBuf>,
     root: u64,
     reached: usize,
+}
+
+/// When the records were written last.
+fn written(records: &Path) -> SystemTime {
+    let times = ["a", "b"].map(|name| fs::metadata(records.join(name)).unwrap().modified().unwrap());
+    times[0].max(times[1])
 }
 
 fn entries(path: &Path) -> usize {
@@ -99,13 +105,13 @@ impl Watch {
         cgroups.push(groups.join(&name));
         cgroups.retain(|group| group.is_dir());
         cgroups.iter_mut().for_each(|group| group.push(id));
-        let database = data.join("records").join("db");
+        let records = data.join("journal");
         let bridge = Path::new("/sys/class/net").join(&name).join("brif");
         let children = PathBuf::from(format!("/proc/{keeper}/task/{keeper}/children"));
         Self {
             directory: data.join("containers").join(id),
-            recorded: fs::metadata(&database).unwrap().modified().unwrap(),
-            database,
+            recorded: written(&records),
+            records,
             cgroups,
             interfaces: entries(&bridge),
             bridge,
@@ -122,7 +128,7 @@ impl Watch {
         match step {
             Step::Asked => true,
             Step::RootMounted => self.directory.join("work/work").exists(),
-            Step::PlanRecorded => fs::metadata(&self.database).unwrap().modified().unwrap() != self.recorded,
+            Step::PlanRecorded => written(&self.records) != self.recorded,
             Step::FilesWritten => self.directory.join("hosts").exists(),
             Step::CgroupMade => self.cgroups.iter().any(|group| group.exists()),
             Step::NetworkMade => entries(&self.bridge) > self.interfaces,

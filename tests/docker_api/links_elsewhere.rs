@@ -75,12 +75,7 @@ impl World {
 
     fn finish(mut self) {
         for (host, engine) in (0..).zip(self.engines.drain(..)) {
-            // Nobody in them minds a SIGTERM: their end would take its whole time.
-            let left = engine.docker.ok(&["ps", "-aq"]);
-            let words: Vec<&str> = ["rm", "-f"].into_iter().chain(left.lines()).collect();
-            if words.len() > 2 {
-                engine.docker.ok(&words);
-            }
+            engine.clear();
             self.lan.on(host, || engine.finish());
         }
     }

@@ -94,6 +94,46 @@ fn syslog_gets_each_line_also_after_a_pause() {
     bench.finish();
 }
 
+#[test]
+fn lines_of_one_moment_reach_syslog_through_a_crash_of_the_engine() {
+    /// More than wait in a socket that nobody reads.
+    const LINES: usize = 3000;
+    let mut bench = Bench::new();
+    let (socket, address) = listen(&bench);
+    let script = format!("seq {LINES} > /all; cat /all; sleep 1000");
+    let flags = [
+        "run",
+        "-d",
+        "--name",
+        "web",
+        "--log-driver",
+        "syslog",
+        "--log-opt",
+        &address,
+    ];
+    bench
+        .docker
+        .ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
+    let number = || {
+        line(&socket)
+            .trim_end()
+            .rsplit_once(' ')
+            .unwrap()
+            .1
+            .parse::<usize>()
+            .unwrap()
+    };
+    let mut seen: std::collections::BTreeSet<usize> = (0..100).map(|_| number()).collect();
+    bench.engine.kill();
+    bench.engine.restart();
+    while seen.last() != Some(&LINES) {
+        seen.insert(number());
+    }
+    assert_eq!(seen.len(), LINES, "each comes at least once");
+    bench.docker.ok(&["rm", "-f", "web"]);
+    bench.finish();
+}
+
 /// With one file only, a reader that follows misses nothing where that is replaced.
 #[test]
 fn a_reader_follows_one_file() {

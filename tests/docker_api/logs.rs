@@ -1,8 +1,15 @@
 //! Logs with a bound, in several files, or none at all.
 
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
+
+use berth_harness::until;
 
 use crate::{Bench, with_each_client};
+
+/// Longest wait for a state.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn wait(bench: &Bench, name: &str) {
     bench.docker.ok(&["wait", name]);
@@ -126,6 +133,51 @@ fn a_reader_follows_from_file_to_file() {
     assert_eq!(files(&bench, "box").len(), 4);
     docker.ok(&["rm", "box"]);
     bench.finish();
+}
+
+#[test]
+fn a_reader_that_pauses_gets_every_line() {
+    /// Much more than what is on its way to a client that reads nothing.
+    const LINES: usize = 40_000;
+    let bench = Bench::new();
+    let docker = &bench.docker;
+    let count = format!("BEGIN {{ for (n = 1; n <= {LINES}; n++) printf \"%0100d\\n\", n }}");
+    let script = format!("until test -e /go; do sleep 0.1; done; busybox awk '{count}'");
+    let flags = [
+        "run",
+        "-d",
+        "--name",
+        "box",
+        "--log-opt",
+        "max-size=500k",
+        "--log-opt",
+        "max-file=2",
+    ];
+    docker.ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
+    let mut follower = docker.command(&["logs", "-f", "box"]);
+    let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
+    until("a reader", PATIENCE, || reads(&bench).then_some(()));
+    docker.ok(&["exec", "box", "touch", "/go"]);
+    wait(&bench, "box");
+    let lines = BufReader::new(follower.stdout.take().unwrap()).lines();
+    let seen: Vec<usize> = lines.map(|line| line.unwrap().parse().unwrap()).collect();
+    let gap = seen.iter().zip(1..).find(|(seen, wanted)| *seen != wanted);
+    if !bench
+        .engine
+        .differs("a follower of dockerd 20.10 may miss lines when files change")
+    {
+        assert_eq!((seen.len(), gap), (LINES, None));
+    }
+    assert!(follower.wait().unwrap().success());
+    docker.ok(&["rm", "box"]);
+    bench.finish();
+}
+
+/// Whether the engine has a log open.
+fn reads(bench: &Bench) -> bool {
+    let open = std::fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap();
+    let mut open = open.flatten().filter_map(|fd| std::fs::read_link(fd.path()).ok());
+    open.any(|path| path.to_string_lossy().ends_with("-json.log"))
 }
 
 #[test]

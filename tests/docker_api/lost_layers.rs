@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use berth_harness::run;
+use berth_harness::{Registry, run};
 
 use crate::kills::PATIENCE;
 use crate::{Bench, skipped};
@@ -118,5 +118,42 @@ fn without_its_image_a_container_does_not_start_and_can_be_removed() {
     bench.engine.kill();
     bench.engine.restart();
     assert!(!layer.exists(), "a layer of no image is left");
+    bench.finish();
+}
+
+/// The registry has what the disk has lost.
+#[test]
+fn a_pull_fetches_the_layers_that_are_missing() {
+    if skipped("Berth's data directory") {
+        return;
+    }
+    let bench = Bench::new();
+    let docker = &bench.docker;
+    let registry = Registry::start(&bench.scratch);
+    let name = format!("{}/app:1", registry.address());
+    docker.ok(&["tag", "app", &name]);
+    docker.ok(&["push", &name]);
+    docker.ok(&["rmi", "app", &name]);
+    docker.ok(&["pull", &name]);
+    docker.ok(&["create", "--name", "made", &name, "echo", "there"]);
+    let format = "{{index .RootFS.Layers 0}}";
+    let layer = docker.ok(&["image", "inspect", "--format", format, &name]);
+    let layers = bench.scratch.join("engine").join("images").join("layers");
+    let layer = layers.join(&layer["sha256:".len()..]);
+    for lost in [layer.clone(), layer.join("diff")] {
+        std::fs::remove_dir_all(lost).unwrap();
+        let refused = docker.run(&["start", "-a", "made"]);
+        let again = refused.stderr.split("docker pull ").nth(1);
+        let again = again.and_then(|rest| rest.split(' ').next());
+        // The message names the next step.
+        docker.ok(&["pull", again.unwrap_or_else(|| panic!("{}", refused.stderr))]);
+        assert_eq!(docker.ok(&["start", "-a", "made"]), "there");
+    }
+    std::fs::remove_dir_all(&layer).unwrap();
+    docker.ok(&["pull", &name]);
+    assert_eq!(docker.ok(&["run", "--rm", &name, "echo", "again"]), "again");
+    docker.ok(&["rm", "made"]);
+    docker.ok(&["rmi", &name]);
+    drop(registry);
     bench.finish();
 }

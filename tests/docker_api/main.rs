@@ -6,6 +6,7 @@ mod abandoned;
 mod archive;
 mod build;
 mod build_contexts;
+mod buildkit_calls;
 mod cgroup_parents;
 mod clocks;
 mod commit;
@@ -18,13 +19,18 @@ mod front;
 mod front_hostile;
 mod full_disk;
 mod guarded_store;
+mod healing;
 mod health;
+mod host_folders;
+mod images;
 mod isolation;
 mod isolation_escapes;
 mod keeper_death;
 mod kills;
 mod kills_of_builds;
 mod kills_of_starts;
+mod layers_over_links;
+mod layers_twice;
 mod links;
 mod links_elsewhere;
 mod links_to_nowhere;
@@ -43,13 +49,18 @@ mod pause;
 mod pid_reuse;
 mod ports;
 mod ports_ipv6;
+mod ports_many;
+mod programs;
 mod prune;
+mod records_lost;
 mod reference;
 mod registration;
 mod registration_checks;
+mod registration_hosts;
 mod registration_layouts;
 mod registration_leases;
 mod registration_services;
+mod registration_starts;
 mod registration_stops;
 mod registration_why;
 mod registry;
@@ -58,11 +69,14 @@ mod registry_sizes;
 mod removals;
 mod restart;
 mod search;
+mod second_engine;
 mod slow_clients;
+mod slow_readers;
 mod starved;
 mod stats;
 mod storms;
 mod stress;
+mod stuck;
 mod tls;
 mod transcript;
 mod typed;
@@ -127,6 +141,15 @@ impl Bench {
     /// Where the running engine keeps everything.
     fn data_dir(&self) -> std::path::PathBuf {
         self.docker.ok(&["info", "--format", "{{.DockerRootDir}}"]).into()
+    }
+
+    /// Removes all containers. Those that mind no SIGTERM take their whole time to be stopped.
+    fn clear(&self) {
+        let left = self.docker.ok(&["ps", "-aq"]);
+        if !left.is_empty() {
+            let words: Vec<&str> = ["rm", "-f"].into_iter().chain(left.lines()).collect();
+            self.docker.ok(&words);
+        }
     }
 
     /// Stops all and fails when anything is left.

@@ -159,7 +159,7 @@ fn long_answers_come_by_a_stream_or_by_datagrams_with_room() {
     }
     let bench = bench_with_names();
     inside(&bench, "user", || {
-        for (room, wanted) in [(None, "cut 0"), (Some(600), "cut 0"), (Some(4096), "whole 100")] {
+        for (room, wanted) in [(None, "cut 0"), (Some(600), "cut 35"), (Some(4096), "whole 100")] {
             let answer = by_datagram(&question("long.example", room));
             assert_eq!(shown(&answer), wanted, "{room:?}");
             assert!(answer.len() <= usize::from(room.unwrap_or(512)), "{room:?}");

@@ -1,6 +1,9 @@
 //! Names in networks that users make: who knows them, who is asked for others, and what the files say.
 
 use std::net::UdpSocket;
+use std::time::{Duration, Instant};
+
+use berth_harness::until;
 
 use crate::networks::{at, fetch, idle, inspect, lookup, make, reaches, refused, serve};
 use crate::{Bench, skipped, with_each_client};
@@ -156,6 +159,41 @@ fn other_names_are_asked_of_the_servers_of_the_container() {
     {
         assert!(!routes.contains("default"), "{routes}");
     }
+    bench.finish();
+}
+
+#[test]
+fn containers_with_one_alias_take_turns() {
+    let bench = Bench::new();
+    let front = make(&bench, "front", 1, &[]);
+    let docker = &bench.docker;
+    for name in ["one", "two"] {
+        serve(docker, name, &["--network", "front", "--network-alias", "both"]);
+    }
+    // Nobody answers there.
+    let silent = at(&front, 54).replacen("10.", "127.", 1);
+    let _silent = UdpSocket::bind((silent.as_str(), 53)).unwrap();
+    idle(docker, "user", &["--network", "front", "--dns", &silent]);
+    let addresses = ["one", "two"].map(|name| inspect_address(docker, name));
+    until("each of them first", Duration::from_secs(30), || {
+        let firsts = [(); 4].map(|()| {
+            let found = lookup(docker, "user", "both");
+            let place = |address: &String| found.find(&format!("{address}\n"));
+            place(&addresses[0]) < place(&addresses[1])
+        });
+        (firsts.contains(&true) && firsts.contains(&false)).then_some(())
+    });
+    if !bench
+        .engine
+        .differs("dockerd asks other servers for the names of its networks' addresses")
+    {
+        let begun = Instant::now();
+        let found = lookup(docker, "user", &at(&front, 99));
+        assert!(found.contains("NXDOMAIN") || !found.contains("name ="), "{found}");
+        assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    }
+    docker.ok(&["rm", "-f", "one", "two", "user"]);
+    docker.ok(&["network", "rm", "front"]);
     bench.finish();
 }
 

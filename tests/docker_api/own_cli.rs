@@ -257,6 +257,29 @@ fn documents_and_events(bench: &Bench) {
     );
 }
 
+/// A person is asked first, and means no unless it is yes. There is a volume `spare`.
+fn asks_before_it_prunes(bench: &Bench) {
+    for (words, answer) in [
+        (&["volume", "prune", "-a"][..], "\r"),
+        (&["system", "prune", "--volumes", "-a"], "n\r"),
+    ] {
+        let mut asked = Typed::start(&command(bench, words));
+        asked.shows("Are you sure you want to continue? [y/N] ");
+        asked.types(answer);
+        asked.shows("nothing was removed");
+        assert_eq!(asked.code(), 0);
+    }
+    assert_eq!(
+        bench.docker.ok(&["volume", "ls", "-q", "--filter", "label=a=b"]),
+        "spare"
+    );
+    let mut meant = Typed::start(&command(bench, &["volume", "prune", "-a"]));
+    meant.shows("  - all volumes not used by at least one container, named ones");
+    meant.types("Y\r");
+    meant.shows("spare\r\nTotal reclaimed space: ");
+    assert_eq!(meant.code(), 0);
+}
+
 #[test]
 fn containers_change_and_go() {
     if skipped("the command `berth`") {
@@ -307,10 +330,8 @@ fn containers_change_and_go() {
     assert!(listed.ok().lines().any(|name| name == "kept"), "{listed:?}");
     own(&["stop", "-t", "0", "site"]).ok();
     own(&["volume", "create", "--label", "a=b", "spare"]).ok();
-    assert_eq!(
-        docker.ok(&["volume", "ls", "-q", "--filter", "label=a=b"]),
-        "spare"
-    );
+    asks_before_it_prunes(&bench);
+    own(&["volume", "create", "spare"]).ok();
     assert!(
         own(&["volume", "prune", "-af"])
             .ok()

@@ -268,3 +268,47 @@ fn ports_follow_a_container_from_network_to_network() {
     });
     bench.finish();
 }
+
+#[test]
+fn a_network_says_where_its_ports_are_published() {
+    let bench = Bench::new();
+    let option = ["-o", "com.docker.network.bridge.host_binding_ipv4=127.0.0.1"];
+    crate::networks::make(&bench, "inside", 1, &option);
+    let fixed = free_port();
+    let run = [
+        "run",
+        "-d",
+        "--name",
+        "web",
+        "--network",
+        "inside",
+        "-p",
+        "80",
+        "-p",
+    ];
+    bench
+        .docker
+        .ok(&[&run[..], &[&format!("0.0.0.0:{fixed}:81")], &SERVER].concat());
+    let address = bench.docker.ok(&["port", "web", "80"]);
+    assert!(
+        address.starts_with("127.0.0.1:") && address.lines().count() == 1,
+        "{address}"
+    );
+    get(&address);
+    assert_eq!(
+        port_of(&bench, "web", "81"),
+        format!("0.0.0.0:{fixed}"),
+        "the user said so"
+    );
+    let wrong = [
+        "network",
+        "create",
+        "-o",
+        "com.docker.network.bridge.host_binding_ipv4=here",
+        "wrong",
+    ];
+    assert_ne!(bench.docker.run(&wrong).code, 0);
+    bench.docker.ok(&["rm", "-f", "web"]);
+    bench.docker.ok(&["network", "rm", "inside"]);
+    bench.finish();
+}

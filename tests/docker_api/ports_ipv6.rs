@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use berth_harness::{free_port, until};
+use berth_harness::{free_port, request_unix, until};
 use serde_json::Value;
 
 use crate::networks::subnet;
@@ -237,7 +237,9 @@ fn datagrams_come_by_ipv6() {
     let inside = socket_inside(&bench, "sink", 7000);
     inside.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut buffer = [0; 16];
-    for word in [b"ping", b"pong"] {
+    // More than a few, which all stay for a while.
+    for number in 0..300_u32 {
+        let word = &number.to_le_bytes();
         let outside = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).unwrap();
         outside.set_read_timeout(Some(PATIENCE)).unwrap();
         outside.connect((Ipv6Addr::LOCALHOST, port)).unwrap();
@@ -247,6 +249,14 @@ fn datagrams_come_by_ipv6() {
         let length = outside.recv(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], word);
     }
+    let page = request_unix(&bench.engine.socket(), "GET", "/metrics", &[], b"")
+        .unwrap()
+        .text();
+    let mut lines = page.lines();
+    let count = lines.find_map(|line| line.strip_prefix("berth_engine_relayed_clients{protocol=\"udp\"} "));
+    // Some may have had the port of an earlier one.
+    let count: u32 = count.unwrap().parse().unwrap();
+    assert!((257..=300).contains(&count), "{count}");
     drop(inside);
     bench.docker.ok(&["rm", "-f", "sink"]);
     UdpSocket::bind((Ipv6Addr::LOCALHOST, port)).unwrap();

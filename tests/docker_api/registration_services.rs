@@ -84,6 +84,35 @@ fn containers_are_found_by_their_service() {
 }
 
 #[test]
+fn a_compose_project_tells_its_services_from_others() {
+    if skipped("registration") {
+        return;
+    }
+    let scratch = Scratch::new();
+    let (store, bench) = start(&scratch);
+    let of = |project: &str| {
+        let labels = format!("com.docker.compose.project={project}");
+        let flags = ["-l", "com.docker.compose.service=db", "-l", &labels];
+        run(&bench, &format!("{project}-db-1"), &flags).1
+    };
+    let (shop, blog) = (of("shop"), of("blog"));
+    wait_lookup(&store, "db", &[&shop, &blog]);
+    for (project, address) in [("shop", &shop), ("blog", &blog)] {
+        let words = ["--endpoints", &store.url(), "lookup", "db", "--tag", project];
+        assert_eq!(berth().run(&words).ok(), address);
+        let host = address.trim_end_matches(":80");
+        let name = format!("{project}.db.berth");
+        // The resolver hears of the container at its own time.
+        until(&format!("{name} at {host}"), PATIENCE, || {
+            let words = ["exec", "shop-db-1", "busybox", "ping", "-c", "1", &name];
+            bench.docker.run(&words).stdout.contains(host).then_some(())
+        });
+    }
+    bench.clear();
+    bench.finish();
+}
+
+#[test]
 fn what_users_write_stays_in_its_place() {
     if skipped("registration") {
         return;

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{Berth, DockerCli, Finished, Gate, Registry, Rules, Scratch, rounds, run, until};
+use berth_harness::{
+    Berth, DockerCli, Finished, Gate, Process, Registry, Rules, Scratch, rounds, run, until,
+};
 
 use crate::{Bench, berth, skipped, with_each_client};
 
@@ -199,12 +201,11 @@ fn registries_that_want_to_know_who_asks() {
     own(&bench, &["push", &name]).ok();
     forget(&bench.docker, &name);
     own(&bench, &["pull", &name]).ok();
-    // What was said to the gate went nowhere else.
+    // What was said to the gate went nowhere else, neither with what was brought nor with what was fetched.
     let asked = gate.requests();
-    assert!(
-        asked.iter().any(|line| line.starts_with("GET /elsewhere/")),
-        "{asked:?}"
-    );
+    for elsewhere in ["PUT /elsewhere/", "GET /elsewhere/"] {
+        assert!(asked.iter().any(|line| line.starts_with(elsewhere)), "{asked:?}");
+    }
     // docker's client takes the same login.
     let docker_config = bench.scratch.join("home/.docker");
     let mut command = bench.docker.command(&["pull", &name]);
@@ -270,6 +271,73 @@ fn a_registry_with_an_authority_of_its_own() {
     std::fs::copy(certs.join("ca.pem"), known.join("ca.crt")).unwrap();
     bench.docker.ok(&["push", &name]);
     drop(registry);
+    bench.finish();
+}
+
+/// Who may only push is not told what the registry has.
+#[test]
+fn a_push_goes_on_where_questions_are_refused() {
+    if skipped("dockerd tries for a minute") {
+        return;
+    }
+    let bench = Bench::new();
+    let registry = Registry::start(&bench.scratch);
+    let gate = Gate::open(registry.address(), Rules::default());
+    for status in [401, 403, 405, 500] {
+        gate.change(Rules {
+            hides: Some(status),
+            ..Rules::default()
+        });
+        let name = named(&bench, &gate.address().to_string(), &format!("app:{status}"));
+        bench.docker.ok(&["push", &name]);
+        bench.docker.ok(&["rmi", &name]);
+        bench.docker.ok(&["pull", &name]);
+    }
+    drop(registry);
+    bench.finish();
+}
+
+/// Where the layers are, anybody may have them who knows their digests.
+#[test]
+fn a_registry_with_tls_may_keep_its_layers_without() {
+    if skipped("dockerd is not started with hosts of its own") {
+        return;
+    }
+    let scratch = Scratch::new();
+    let certs = scratch.join("certs");
+    let folder = certs.to_string_lossy().into_owned();
+    for words in [
+        &["cert", "ca", "--dir", &folder][..],
+        &["cert", "server", "--dir", &folder, "--hosts", "registry.test"],
+    ] {
+        run(&mut berth().command(words), PATIENCE).ok();
+    }
+    let port = berth_harness::free_port().to_string();
+    let blobs = scratch.join("registry");
+    std::fs::create_dir_all(&blobs).unwrap();
+    let mut files = Command::new("python3");
+    files.args(["-m", "http.server", "--bind", "127.0.0.1", &port, "--directory"]);
+    let files = Process::start(files.arg(&blobs), &scratch.join("files.log"));
+    let tls = format!(", tls: {{certificate: {folder}/server.pem, key: {folder}/server-key.pem}}");
+    let elsewhere = format!(
+        "middleware: {{storage: [{{name: redirect, options: {{baseurl: 'http://127.0.0.1:{port}/'}}}}]}}"
+    );
+    let registry = Registry::start_with(&scratch, &tls, &elsewhere);
+    let program = with_name(&scratch, "registry.test");
+    let host = format!("registry.test:{}", registry.address().port());
+    let known = scratch.join("etc/docker/certs.d").join(&host);
+    std::fs::create_dir_all(&known).unwrap();
+    std::fs::copy(certs.join("ca.pem"), known.join("ca.crt")).unwrap();
+    let engine = crate::reference::Daemon::Berth(berth_harness::Engine::start(&program, &scratch, &[]));
+    let bench = Bench::of(scratch, engine, |clients| clients.into_iter().next().unwrap());
+    let name = named(&bench, &host, "app:1");
+    bench.docker.ok(&["push", &name]);
+    forget(&bench.docker, &name);
+    bench.docker.ok(&["pull", &name]);
+    assert_eq!(bench.docker.ok(&["run", "--rm", &name, "echo", "here"]), "here");
+    let asked = std::fs::read_to_string(bench.scratch.join("files.log")).unwrap();
+    assert!(asked.contains("GET /docker/registry/v2/blobs/"), "{asked}");
+    drop((registry, files));
     bench.finish();
 }
 
@@ -454,33 +522,4 @@ fn with_environment(scratch: &Scratch, variables: &str) -> Berth {
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     Berth::new(program)
-}
-
-/// A client of HTTP/2 that nobody here wrote asks as buildx does.
-const BUILDX: &str = r#"
-const http = require('http'), http2 = require('http2');
-const headers = { Connection: 'Upgrade', Upgrade: 'h2c' };
-const asked = http.request({ socketPath: process.argv[1], method: 'POST', path: '/grpc', headers });
-asked.on('upgrade', (answer, socket) => {
-  const client = http2.connect('http://buildkit', { createConnection: () => socket });
-  const call = client.request({ ':method': 'POST', ':path': '/moby.buildkit.v1.Control/ListenBuildHistory', 'content-type': 'application/grpc' });
-  call.resume(); call.on('trailers', (headers) => { console.log(headers['grpc-status'], headers['grpc-message']); client.destroy(); process.exit(0); });
-  call.end();
-});
-asked.end();
-"#;
-
-#[test]
-fn calls_of_buildkit_that_are_not_served_are_named() {
-    if skipped("dockerd builds") {
-        return;
-    }
-    let bench = Bench::new();
-    let mut node = Command::new("node");
-    let said = run(node.args(["-e", BUILDX]).arg(bench.engine.socket()), PATIENCE);
-    assert_eq!(
-        said.ok(),
-        "12 /moby.buildkit.v1.Control/ListenBuildHistory is not supported by this engine"
-    );
-    bench.finish();
 }

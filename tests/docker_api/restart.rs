@@ -78,6 +78,62 @@ fn policies_start_containers_again() {
     });
 }
 
+/// What kept it from starting is over some time later.
+#[test]
+fn a_failed_start_is_tried_again_and_says_why() {
+    if skipped("Berth's data directory") {
+        return;
+    }
+    let bench = Bench::new();
+    let docker = &bench.docker;
+    let run = |name: &str, policy: &str| {
+        docker.ok(&[
+            "run",
+            "-d",
+            "--name",
+            name,
+            "--restart",
+            policy,
+            "app",
+            "sleep",
+            "1000",
+        ]);
+    };
+    run("always", "always");
+    run("no", "no");
+    let layer = docker.ok(&[
+        "image",
+        "inspect",
+        "--format",
+        "{{index .RootFS.Layers 0}}",
+        "app",
+    ]);
+    let layers = bench.scratch.join("engine").join("images").join("layers");
+    let (there, away) = (
+        layers.join(&layer["sha256:".len()..]),
+        bench.scratch.join("engine").join("away"),
+    );
+    std::fs::rename(&there, &away).unwrap();
+    for name in ["always", "no"] {
+        let pid = docker.ok(&["inspect", "--format", "{{.State.Pid}}", name]);
+        let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());
+        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
+    }
+    until("a second try", PATIENCE, || {
+        let tries = state(&bench, "always");
+        (tries.starts_with("restarting 128 ") && !tries.ends_with(" 1")).then_some(())
+    });
+    let error = docker.ok(&["inspect", "--format", "{{.State.Error}}", "always"]);
+    assert!(error.contains("missing"), "{error}");
+    assert_eq!(state(&bench, "no"), "exited 137 0");
+    std::fs::rename(away, there).unwrap();
+    until("the container to run again", PATIENCE, || {
+        state(&bench, "always").starts_with("running 0 ").then_some(())
+    });
+    docker.ok(&["rm", "-f", "always", "no"]);
+    bench.finish();
+}
+
 #[test]
 fn policies_hold_when_the_engine_starts() {
     if skipped("a killed engine") {
@@ -120,4 +176,34 @@ fn policies_hold_when_the_engine_starts() {
         bench.docker.ok(&["rm", "-f", name]);
     }
     bench.finish();
+}
+
+#[test]
+fn a_kill_ends_a_loop_of_restarts() {
+    with_each_client(&[], |bench| {
+        let docker = &bench.docker;
+        docker.ok(&[
+            "run",
+            "-d",
+            "--name",
+            "loop",
+            "--restart",
+            "always",
+            "app",
+            "false",
+        ]);
+        // From here on it mostly waits.
+        until("some restarts", PATIENCE, || {
+            let state = state(bench, "loop");
+            let (_, count) = state.rsplit_once(' ')?;
+            (count.parse::<u32>().ok()? > 4 && state.starts_with("restarting")).then_some(())
+        });
+        docker.ok(&["kill", "loop"]);
+        let ended = state(bench, "loop");
+        assert!(ended.starts_with("exited "), "{ended}");
+        // Neither does it come back, nor is it to be killed again.
+        let again = docker.run(&["kill", "loop"]);
+        assert!(again.stderr.contains("is not running"), "{}", again.stderr);
+        docker.ok(&["rm", "loop"]);
+    });
 }

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{Engine, Finished, Scratch, busybox_rootfs, clients, need_root, run, until};
+use berth_harness::{
+    Engine, Finished, Scratch, busybox_rootfs, clients, need_root, request_unix, run, until,
+};
 
 use crate::typed::{PATIENCE, Typed};
 use crate::{berth, skipped};
@@ -222,6 +224,9 @@ fn our_own_commands_work_over_tcp_with_certificates() {
     let flags = world.certificates.flags("client");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let own = |words: &[&str]| berth().run(&[&["--host", &host][..], &flags, words].concat());
+    let metrics = request_unix(&world.engine.socket(), "GET", "/metrics", &[], b"").unwrap();
+    let name = "berth_certificate_end_seconds{port=\"engine\"} ";
+    assert!(metrics.text().contains(name), "{}", metrics.text());
     assert_eq!(own(&["run", "--rm", "app", "echo", "hi"]).ok(), "hi");
     own(&[
         "run",

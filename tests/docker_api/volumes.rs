@@ -18,7 +18,7 @@ fn sh(bench: &Bench, flags: &[&str], script: &str) -> String {
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
 }
 
-fn refused(bench: &Bench, arguments: &[&str], words: &str) {
+pub(crate) fn refused(bench: &Bench, arguments: &[&str], words: &str) {
     let finished = bench.docker.run(arguments);
     assert_ne!(finished.code, 0, "{arguments:?}");
     assert!(
@@ -280,7 +280,7 @@ impl Drop for SharedMount<'_> {
     }
 }
 
-fn mount(arguments: &[&str]) {
+pub(crate) fn mount(arguments: &[&str]) {
     assert!(
         Command::new("mount").args(arguments).status().unwrap().success(),
         "{arguments:?}"
@@ -359,4 +359,35 @@ impl Drop for SharedMountEnd {
     fn drop(&mut self) {
         drop(Command::new("umount").arg("-R").arg(&self.0).status());
     }
+}
+
+#[test]
+fn containers_are_found_by_what_they_have_and_lost_volumes_can_be_removed() {
+    let bench = Bench::new();
+    let docker = &bench.docker;
+    let folder = bench.scratch.join("films").to_string_lossy().into_owned();
+    let create = ["create", "--name", "player", "-v", "data:/data", "-v"];
+    docker.ok(&[&create[..], &[&format!("{folder}:/films"), "app", "true"]].concat());
+    docker.ok(&["create", "--name", "other", "app", "true"]);
+    for (wanted, found) in [
+        (folder.as_str(), "player"),
+        ("/films", "player"),
+        ("data", "player"),
+        ("/data", "player"),
+        ("/", ""),
+    ] {
+        let filter = format!("volume={wanted}");
+        let list = ["ps", "-a", "--format", "{{.Names}}", "--filter", &filter];
+        assert_eq!(docker.ok(&list), found, "{wanted}");
+    }
+    docker.ok(&["rm", "player", "other"]);
+    for (name, whole) in [("data", true), ("more", false)] {
+        docker.ok(&["volume", "create", name]);
+        let data = docker.ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", name]);
+        let data = Path::new(&data);
+        fs::remove_dir_all(if whole { data.parent().unwrap() } else { data }).unwrap();
+        docker.ok(&["volume", "rm", "-f", name]);
+    }
+    assert_eq!(volumes(&bench), [""; 0]);
+    bench.finish();
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Scratch, Store, need_root, request, run, until};
+use berth_harness::{Scratch, Store, full, need_root, request, run, until};
 
 use crate::berth;
 
@@ -21,6 +21,27 @@ impl SmallDisk {
             folder,
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "berth-test"]),
         )
+    }
+
+    /// One with place for so few files and directories.
+    fn with_inodes(folder: &Path, inodes: u32) -> Self {
+        let inodes = format!("nr_inodes={inodes}");
+        Self::mount(
+            folder,
+            Command::new("mount").args(["-t", "tmpfs", "-o", &inodes, "berth-test"]),
+        )
+    }
+
+    /// Takes all space that is left; the file that does so.
+    fn fill(&self) -> PathBuf {
+        let ballast = self.0.join("ballast");
+        run(
+            Command::new("dd")
+                .args(["if=/dev/zero", "bs=64k"])
+                .arg(format!("of={}", ballast.display())),
+            Duration::from_secs(30),
+        );
+        ballast
     }
 
     /// One that needs room to overwrite what is there, as a rule.
@@ -89,12 +110,7 @@ fn fills_up(disk: &SmallDisk) {
     let refused = until("a refused write", Duration::from_secs(60), || {
         if acknowledged == 4 {
             // Another program takes what is left of the disk.
-            run(
-                Command::new("dd")
-                    .args(["if=/dev/zero", "bs=64k"])
-                    .arg(format!("of={}", ballast.display())),
-                Duration::from_secs(30),
-            );
+            disk.fill();
         }
         let target = format!("/v2/keys/big/{acknowledged}");
         let answer = request(store.address(), "PUT", &target, &form, value.as_bytes()).unwrap();
@@ -134,4 +150,96 @@ fn fills_up(disk: &SmallDisk) {
         );
     }
     store.stop();
+}
+
+/// A client of a store whose disk is full.
+struct Client<'a>(&'a Store);
+
+impl Client<'_> {
+    fn put(&self, key: &str, form: &str) -> u16 {
+        let kind = [("Content-Type", "application/x-www-form-urlencoded")];
+        let target = format!("/v2/keys{key}");
+        let answer = request(self.0.address(), "PUT", &target, &kind, form.as_bytes());
+        answer.unwrap().status
+    }
+
+    fn has(&self, key: &str) -> bool {
+        let target = format!("/v2/keys{key}");
+        let answer = request(self.0.address(), "GET", &target, &[], b"");
+        answer.unwrap().status == 200
+    }
+
+    /// Renews a key with as much as a renewal may be, until none is taken any more, and another one besides.
+    fn exhaust(&self, key: &str, kept: &str) {
+        let write = format!(
+            r#"{{"action":"set","key":"{key}","ttl":100,"value":"{}"}}"#,
+            "x".repeat(4 << 10)
+        );
+        let document = format!(r#"{{"writes":[{}]}}"#, vec![write; 100].join(","));
+        let kind = [("Content-Type", "application/json")];
+        until("a refused renewal", Duration::from_secs(60), || {
+            self.put(kept, "refresh=true&ttl=2&prevExist=true");
+            let to = self.0.address();
+            let answer = request(to, "POST", "/berth/transaction", &kind, document.as_bytes()).unwrap();
+            (answer.status == 503).then_some(())
+        });
+    }
+}
+
+#[test]
+fn what_is_renewed_outlives_a_full_disk() {
+    need_root();
+    let scratch = Scratch::new();
+    let disk = SmallDisk::tmpfs(&scratch.join("disk"), 96);
+    let store = Store::start_in(&berth(), &disk.0.join("store"), &[]);
+    let client = Client(&store);
+    for key in ["/kept", "/left"] {
+        assert_eq!(client.put(key, "value=1&ttl=2"), 201);
+    }
+    assert_eq!(client.put("/renewed-by-all", "value=1&ttl=100"), 201);
+    let ballast = disk.fill();
+    until("a refused write", Duration::from_secs(20), || {
+        client.put("/kept", "refresh=true&ttl=2&prevExist=true");
+        (client.put("/plain", "value=1") == 503).then_some(())
+    });
+    // Who renews stays, and who does not goes, as ever.
+    until(
+        "the end of a key that nobody renews",
+        Duration::from_secs(20),
+        || {
+            assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 200);
+            (!client.has("/left")).then_some(())
+        },
+    );
+    // When not even that fits any more, nobody goes. It takes its time to fill the log.
+    if full() {
+        client.exhaust("/renewed-by-all", "/kept");
+        let begun = std::time::Instant::now();
+        until("more than the life of a key", Duration::from_secs(20), || {
+            assert!(client.has("/kept"), "{}", store.log());
+            (begun.elapsed() > Duration::from_secs(4)).then_some(())
+        });
+        assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 503);
+    }
+    std::fs::remove_file(ballast).unwrap();
+    until("a renewal after there is room again", FREED, || {
+        (client.put("/kept", "refresh=true&ttl=2&prevExist=true") == 200).then_some(())
+    });
+    until(
+        "the end of a key that nobody renews",
+        Duration::from_secs(20),
+        || (!client.has("/kept")).then_some(()),
+    );
+}
+
+#[test]
+fn a_disk_without_inodes_is_told_from_one_without_space() {
+    need_root();
+    let scratch = Scratch::new();
+    let disk = SmallDisk::with_inodes(&scratch.join("disk"), 4);
+    let data = disk.0.join("store").display().to_string();
+    let words = format!("no free inodes on {}, see df -i", disk.0.display());
+    let listen = ["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
+    let line = [&["store", "--data-dir", &data], &listen[..]].concat();
+    berth().run(&line).refused(&words);
 }

@@ -250,10 +250,15 @@ fn half_open_connections_are_released() {
     let limit = Duration::from_secs(30);
     expect_released(&store, "half-closed connections", limit);
     // Whoever says nothing is let go of when the time for a head is over.
-    let silent = crowd(address, 50, b"");
-    until("silent connections to be accepted", limit, || {
-        (connections(&store) == silent.len()).then_some(())
-    });
+    let mut silent = crowd(address, 50, b"");
+    for socket in &mut silent {
+        socket.set_read_timeout(Some(limit)).unwrap();
+        let said = socket.read(&mut [0; 1]);
+        assert!(
+            said.as_ref().is_ok_and(|length| *length == 0),
+            "the store closes a silent connection: {said:?}"
+        );
+    }
     expect_released(&store, "silent connections", limit);
     drop((partial, watching, silent));
     // A watcher whose machine is gone says nothing at all: the kernel asks after it.

@@ -1,4 +1,4 @@
-//! The store under kills, a full disk and damaged data: nothing acknowledged is ever lost.
+//! The store under kills, a full disk and damaged data, and one host on a terrible day: nothing acknowledged is ever lost.
 #![allow(clippy::print_stdout, reason = "what was measured belongs into the output")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
@@ -7,9 +7,11 @@ mod disk;
 mod hostile;
 mod kills;
 mod limits;
+mod one_host;
 mod raw;
 mod start;
 mod storm;
+mod terrible_day;
 
 use berth_harness::Berth;
 

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use berth_harness::{Scratch, Store, request};
+use berth_harness::{Berth, Scratch, Store, request};
 
 use crate::berth;
 
@@ -21,7 +21,7 @@ fn refused(arguments: &[&str], words: &[&str]) {
 #[test]
 fn a_second_store_on_the_same_data_is_refused() {
     let scratch = Scratch::new();
-    let _store = Store::start(&berth(), &scratch);
+    let store = Store::start(&berth(), &scratch);
     let data = scratch.join("store").to_string_lossy().into_owned();
     let line = [
         "store",
@@ -32,7 +32,8 @@ fn a_second_store_on_the_same_data_is_refused() {
         "--listen-peer",
         "127.0.0.1:0",
     ];
-    refused(&line, &[&data, "in use"]);
+    let holder = format!("in use by process {} (berth)", store.id());
+    refused(&line, &["--data-dir: ", &data, &holder]);
 }
 
 #[test]
@@ -41,18 +42,34 @@ fn a_taken_port_is_named() {
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let data = scratch.join("store").to_string_lossy().into_owned();
     let address = holder.local_addr().unwrap().to_string();
-    refused(
-        &[
-            "store",
-            "--data-dir",
-            &data,
-            "--listen-client",
-            &address,
-            "--listen-peer",
-            "127.0.0.1:0",
-        ],
-        &[&address],
-    );
+    let store = ["store", "--data-dir", &data];
+    let gateway = ["proxy", "--endpoints", "http://127.0.0.1:1"];
+    let free = "127.0.0.1:0";
+    for (command, [clients, peers]) in [(&store, [&*address, free]), (&store, [free, &*address])] {
+        let line = [
+            &command[..],
+            &["--listen-client", clients, "--listen-peer", peers],
+        ]
+        .concat();
+        let flag = if peers == free {
+            "--listen-client"
+        } else {
+            "--listen-peer"
+        };
+        let said = format!("{flag} {address}: process {} (", std::process::id());
+        refused(&line, &[&said, "Address already in use"]);
+    }
+    let said = format!("--listen-client {address}: process {} (", std::process::id());
+    refused(&[&gateway[..], &["--listen-client", &address]].concat(), &[&said]);
+    // The same program by the name of etcd has etcd's flags.
+    let etcd = scratch.join("etcd");
+    std::os::unix::fs::symlink(berth().program(), &etcd).unwrap();
+    let url = format!("http://{address}");
+    let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
+    let peers = ["--data-dir", &data, "--listen-peer-urls", "http://127.0.0.1:0"];
+    Berth::new(etcd)
+        .run(&[clients, peers].concat())
+        .refused(&format!("--listen-client-urls {address}: process "));
     drop(holder);
 }
 
@@ -129,5 +146,22 @@ fn a_bit_flip_in_the_log_is_found_and_never_served() {
             "127.0.0.1:0",
         ],
         &["log"],
+    );
+}
+
+#[test]
+fn a_damaged_data_directory_is_refused_with_the_next_step() {
+    let scratch = Scratch::new();
+    let mut store = Store::start(&berth(), &scratch);
+    store.stop();
+    let data = scratch.join("store");
+    std::fs::write(data.join("member"), "berth-member 1\n").unwrap();
+    let listen = ["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
+    refused(
+        &[&["store", "--data-dir", data.to_str().unwrap()], &listen[..]].concat(),
+        &[
+            "remove this member and add it anew, or restore a backup",
+            "is damaged",
+        ],
     );
 }

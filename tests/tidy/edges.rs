@@ -13,6 +13,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("berth-tls", &["berth-wire"]),
     ("berth-sdk", &["berth-tls", "berth-wire"]),
     ("berth-compose", &["berth-wire"]),
+    ("berth-dns", &["berth-wire"]),
+    ("berth-grpc", &[]),
+    ("berth-discovery", &["berth-exec", "berth-sdk", "berth-wire"]),
     ("berth-store", &[]),
     ("berth-replica", &["berth-store"]),
     ("protobuf", &[]),
@@ -30,6 +33,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "berth-engine",
         &[
+            "berth-dns",
             "berth-exec",
             "berth-images",
             "berth-plan",
@@ -37,11 +41,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
-    ("berth-buildkit", &["berth-engine", "berth-wire"]),
+    ("berth-buildkit", &["berth-engine", "berth-grpc", "berth-wire"]),
     (
         "berth-docker-api",
         &[
             "berth-buildkit",
+            "berth-dns",
             "berth-engine",
             "berth-exec",
             "berth-plan",
@@ -50,9 +55,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "berth-cluster",
+        &["berth-discovery", "berth-sdk", "berth-tls", "berth-wire"],
+    ),
+    (
         "berth",
         &[
+            "berth-cluster",
             "berth-compose",
+            "berth-discovery",
+            "berth-dns",
             "berth-docker-api",
             "berth-engine",
             "berth-exec",
@@ -82,10 +94,13 @@ const ONLY_IN: &[(&str, &[&str])] = &[
             "berth",
             "berth-harness",
             "berth-bench",
+            "berth-dns",
+            "berth-discovery",
+            "berth-cluster",
         ],
     ),
     ("clap", &["berth"]),
-    ("anyhow", &["berth", "xtask", "berth-bench"]),
+    ("anyhow", &["berth", "berth-discovery", "xtask", "berth-bench"]),
     ("axum", &["berth-node", "berth-docker-api"]),
 ];
 
@@ -146,6 +161,8 @@ fn crates_name_only_the_crates_they_may() {
             let suite = package == "berth"
                 && *development
                 && ["berth-checker", "berth-harness"].contains(&need.as_str());
+            // The announcer is tested against a real store.
+            let suite = suite || package == "berth-discovery" && *development && need == "berth-node";
             if ours.contains(need.as_str()) && !allowed.contains(&need.as_str()) && !suite {
                 findings.push(format!("{package} must not depend on {need}"));
             }

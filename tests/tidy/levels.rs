@@ -6,10 +6,11 @@ use std::path::Path;
 use crate::{expect_none, files, read};
 
 /// The levels of the engine, from below. Each knows itself and what is below it.
-const LEVELS: [&str; 3] = ["model", "host", "service"];
+const LEVELS: [&str; 4] = ["model", "host", "service", "builder"];
 
 /// Crates whose modules know each other in one direction only, and how many names make a module there.
-const WITHOUT_CIRCLES: [(&str, usize); 4] = [
+const WITHOUT_CIRCLES: [(&str, usize); 5] = [
+    ("client/cli", 1),
     ("runtime/engine/src", 2),
     ("runtime/buildkit/src", 1),
     ("runtime/docker-api/src", 1),
@@ -116,4 +117,32 @@ fn modules_do_not_know_each_other_in_a_circle() {
         }
     }
     expect_none("modules in a circle, or above one", &findings);
+}
+
+/// Files of the command line that may name the crates of servers, besides those that start them: the hidden modes, and settings.
+const KNOW_SERVERS: [&str; 3] = ["main.rs", "discover.rs", "args/servers.rs"];
+
+#[test]
+fn only_daemons_start_servers() {
+    let mut findings = Vec::new();
+    let mut daemons = 0;
+    for path in files() {
+        let Ok(inside) = path.strip_prefix("client/cli") else {
+            continue;
+        };
+        let text = read(Path::new(&path));
+        if !["berth_node::", "berth_docker_api::"]
+            .iter()
+            .any(|name| text.contains(name))
+        {
+            continue;
+        }
+        if inside.starts_with("daemon") {
+            daemons += 1;
+        } else if !KNOW_SERVERS.iter().any(|known| inside == Path::new(known)) {
+            findings.push(path.display().to_string());
+        }
+    }
+    assert!(daemons > 0, "client/cli/daemon names no server");
+    expect_none("servers known outside of client/cli/daemon", &findings);
 }

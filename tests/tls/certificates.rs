@@ -114,12 +114,44 @@ fn nothing_is_written_over() {
         "server",
         "client",
         "peer",
-        "never written over",
+        "never overwritten",
         "berth cert server --hosts",
     ] {
         assert!(
             help.replace(['\n', ' '], "").contains(&word.replace(' ', "")),
             "{word}: {help}"
         );
+    }
+}
+
+#[test]
+fn a_certificate_that_ends_soon_is_in_the_log_and_in_the_metrics() {
+    let scratch = Scratch::new();
+    let dir = scratch.join("certs");
+    cert(&dir, &["server", "--hosts", "127.0.0.1", "--days", "10"]).ok();
+    cert(&dir, &["peer"]).ok();
+    let words = flags(&[
+        ("cert-file", &dir.join("server.pem")),
+        ("key-file", &dir.join("server-key.pem")),
+        ("peer-cert-file", &dir.join("peer.pem")),
+        ("peer-key-file", &dir.join("peer-key.pem")),
+        ("peer-trusted-ca-file", &dir.join("ca.pem")),
+    ]);
+    let member = Member::start(&scratch, "m0", &words);
+    let log = member.log();
+    let told: Vec<&str> = log
+        .lines()
+        .filter(|line| line.contains("the certificate ends soon"))
+        .collect();
+    // Whole days: the tenth counts within the second in which the certificate was made.
+    let is_right = |line: &str| {
+        let days = ["days=9", "days=10"].iter().any(|days| line.contains(days));
+        days && line.contains("port=\"clients\"")
+    };
+    assert!(matches!(told[..], [line] if is_right(line)), "{log}");
+    let metrics = curl(&dir.join("ca.pem"), None, &[&member.url("/metrics")]).stdout;
+    for port in ["clients", "members"] {
+        let name = format!("berth_certificate_end_seconds{{port=\"{port}\"}} ");
+        assert!(metrics.contains(&name), "{metrics}");
     }
 }

@@ -30,9 +30,8 @@ pub(crate) fn the_page_comes_through_a_gateway_and_finds_a_lost_store(mut stage:
     users_sign_in(&stage);
 }
 
-fn users_sign_in(stage: &Stage) {
-    let browser = &stage.browser;
-    let at = stage.store.address();
+/// Alice may read one directory, root everything, and guests nothing.
+pub(crate) fn add_users(at: SocketAddr) {
     for (target, body) in [
         (
             "roles/r",
@@ -50,6 +49,11 @@ fn users_sign_in(stage: &Stage) {
         let answer = ask(at, "PUT", &format!("/v2/auth/{target}"), body);
         assert!(matches!(answer.status, 200 | 201), "{target}: {}", answer.text());
     }
+}
+
+fn users_sign_in(stage: &Stage) {
+    let browser = &stage.browser;
+    add_users(stage.store.address());
     browser.open(&format!("{}/ui#/services", stage.store.url()));
     browser.wait_text(".notice", "not permitted");
     browser.click(".notice button");

@@ -4,32 +4,32 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use crate::announce::why_no_segment;
+use berth_discovery::announce::why_no_segment;
 
-/// Pass connections on to whoever runs a service
+/// Forward connections to the instances of a service
 ///
-/// Each goes to the instance with the fewest, of those that are registered and healthy just now; if that one does not take it,
-/// the next one gets it. Programs that know only HOST:PORT talk to services that come, go and move.
+/// Each connection goes to the healthy instance with the fewest connections, or to the next one if that does not accept it.
+/// Programs that know only HOST:PORT can so use services that move between hosts.
 ///
 /// berth ambassador redis --listen 127.0.0.1:6379
 ///
 /// berth ambassador redis=:6379 web:80=127.0.0.1:8000 dns:53/udp=127.0.0.1:53
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AmbassadorArgs {
-    /// Services with the port of their containers, and where each is to be had; without PORT it is that of LISTEN if the
-    /// service has it, or else its lowest
+    /// Services, with the port of their containers and the address to listen on; without PORT it is that of LISTEN if the service
+    /// has it, or else its lowest
     #[arg(value_name = "NAME[:PORT[/udp]][=LISTEN]", required = true)]
     pub(crate) services: Vec<WantedService>,
     /// Where to listen, for one service without LISTEN
     #[arg(short, long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
-    /// Seconds that a connection waits for an instance that takes it; then it is closed
+    /// Seconds that a connection waits for an instance; then it is closed
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(crate) wait: u32,
     /// Seconds that a connection may go on when its instance has left and there is another
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     pub(crate) drain_time: u32,
-    /// Connections at the same time, of all services; further ones wait to be accepted
+    /// Connections at the same time, of all services; further ones wait to be accepted. A low limit of open files lowers it
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_connections: u32,
     /// Where Prometheus finds the figures, at /metrics; SIGUSR1 writes them to the log

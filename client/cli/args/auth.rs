@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 /// List, add, remove and change users of the store.
 ///
-/// Users count once `berth auth enable` was said, for which there must be a user named root.
+/// Users take effect with `berth auth enable`, which needs a user named root.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UserArgs {
     #[command(subcommand)]
@@ -14,7 +14,7 @@ pub(crate) struct UserArgs {
 /// What can be done with users.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user; the password is asked for, or read from the first line of standard input
+    /// Add a user; asks for the password, or reads it from the first line of standard input
     Add {
         /// Its name, or NAME:PASSWORD, which other users of this host can see
         user: String,
@@ -47,7 +47,7 @@ pub(crate) enum UserCommand {
         #[arg(long, required = true, value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<String>,
     },
-    /// Give a user another password, which is asked for, or read from the first line of standard input
+    /// Change the password of a user; asks for it, or reads it from the first line of standard input
     Passwd {
         /// Its name
         user: String,
@@ -56,8 +56,8 @@ pub(crate) enum UserCommand {
 
 /// List, add, remove and change roles of the store.
 ///
-/// A role permits reading and writing keys by patterns. The role root may do everything; the role guest is that of whoever
-/// shows no password.
+/// A role permits reading and writing keys by patterns. The role root permits everything; clients without a user have the role
+/// guest.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RoleArgs {
     #[command(subcommand)]
@@ -84,9 +84,9 @@ pub(crate) enum RoleCommand {
         /// Its name
         role: String,
     },
-    /// Let a role do more
+    /// Grant rights to a role
     Grant(RoleChangeArgs),
-    /// Let a role do less
+    /// Revoke rights of a role
     Revoke(RoleChangeArgs),
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct AccessArgs {
     pub(crate) readwrite: bool,
 }
 
-/// Let users and roles count, or not.
+/// Switch users and roles on or off.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuthArgs {
     #[command(subcommand)]
@@ -129,6 +129,6 @@ pub(crate) struct AuthArgs {
 pub(crate) enum AuthCommand {
     /// Every request needs the rights of its user from now on; there must be a user named root
     Enable,
-    /// Everybody may do everything again
+    /// Allow every request again
     Disable,
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Make an image of a Dockerfile and the files beside it.
+/// Build an image from a Dockerfile and the files beside it.
 ///
 /// Example: berth build -t app . && berth run -d app
 #[derive(Debug, Clone, Args)]
@@ -12,13 +12,13 @@ pub(crate) struct BuildArgs {
     /// The folder with the files, or an archive or a Dockerfile by its URL, or - for one from standard input
     #[arg(value_name = "FOLDER|URL|-")]
     pub(crate) context: PathBuf,
-    /// What the image is to be called
+    /// Name of the image
     #[arg(short, long, value_name = "NAME[:TAG]")]
     pub(crate) tag: Vec<String>,
     /// The Dockerfile; the one in the folder unless given
     #[arg(short, long, value_name = "FILE|-")]
     pub(crate) file: Option<PathBuf>,
-    /// The stage that is wanted; the last one unless given
+    /// The stage to build; the last one unless given
     #[arg(long, value_name = "STAGE")]
     pub(crate) target: Option<String>,
     /// A value for an ARG; without one it is taken from the environment
@@ -27,28 +27,37 @@ pub(crate) struct BuildArgs {
     /// A label of the image
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) label: Vec<String>,
-    /// A file, or a variable, that `RUN --mount=type=secret` finds and the image does not keep
+    /// A file or variable for `RUN --mount=type=secret`, which the image does not keep
     #[arg(long, value_name = "id=ID[,src=FILE|,env=NAME]")]
     pub(crate) secret: Vec<String>,
+    /// A name for a folder or an image, for FROM, COPY --from and mounts
+    #[arg(long, value_name = "NAME=FOLDER|docker-image://IMAGE")]
+    pub(crate) build_context: Vec<String>,
     /// The network of the commands: default, host, none, or one by name
     #[arg(long, value_name = "NETWORK")]
     pub(crate) network: Option<String>,
-    /// A further host that the commands know
+    /// A further entry for /etc/hosts of the commands
     #[arg(long, value_name = "HOST:IP")]
     pub(crate) add_host: Vec<String>,
-    /// Do every step anew
+    /// Do not use the build cache
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Ask registries for images, though they are here
+    /// Pull base images even if they are here
     #[arg(long)]
     pub(crate) pull: bool,
-    /// For docker's scripts: what was built before is always used
+    /// For docker's scripts: the build cache is always used
     #[arg(long, value_name = "IMAGE", hide = true)]
     pub(crate) cache_from: Vec<String>,
-    /// For which platform; only this machine's is built
+    /// The platform; only that of this machine can be built
     #[arg(long, value_name = "OS/ARCHITECTURE")]
     pub(crate) platform: Option<String>,
-    /// Only the id in the end
+    /// Write the image's id into a file, too
+    #[arg(long, value_name = "FILE")]
+    pub(crate) iidfile: Option<PathBuf>,
+    /// For docker's scripts: intermediate containers are always removed
+    #[arg(long, alias = "force-rm", overrides_with = "rm", hide = true, num_args = 0..=1, require_equals = true)]
+    pub(crate) rm: Option<Option<bool>>,
+    /// Print only the id
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }

@@ -6,8 +6,7 @@ use clap::{Args, Subcommand};
 
 /// Make certificates for TLS, and the authority that signs them.
 ///
-/// Each command makes what it needs: the first one makes the authority, too. Files are for their owner alone, and one that is
-/// there already is never written over.
+/// The first command also makes the authority. Only the owner can read the files, and existing files are never overwritten.
 ///
 /// A cluster with TLS everywhere: berth cert peer --name m0 --hosts 10.0.0.1 (one for each member), berth cert server --hosts
 /// 10.0.0.1,store.example.com, and berth cert client --name alice. Copy ca.pem and the pair of each member to it, never
@@ -24,11 +23,11 @@ pub(crate) struct CertArgs {
 pub(crate) enum CertCommand {
     /// Make an authority: ca.pem and ca-key.pem
     Ca(CaArgs),
-    /// Make a certificate that a store shows to clients
+    /// Make a certificate for a store
     Server(LeafArgs),
-    /// Make a certificate that a client shows; its name is the user's
+    /// Make a certificate for a client, with the name of its user
     Client(LeafArgs),
-    /// Make a certificate that members show to each other
+    /// Make a certificate for a member of the cluster
     Peer(LeafArgs),
 }
 

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 
+use super::docker_words::FileOutput;
+
 /// Give a container another name
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RenameArgs {
@@ -13,7 +15,7 @@ pub(crate) struct RenameArgs {
     pub(crate) name: String,
 }
 
-/// Change limits and the restart policy of containers; what is not given stays as it is
+/// Change limits and the restart policy of containers; other settings stay
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpdateContainerArgs {
     /// Containers, by name or id
@@ -64,10 +66,10 @@ pub(crate) struct PortArgs {
     pub(crate) port: Option<String>,
 }
 
-/// Copy files between a container and here.
+/// Copy files between a container and this machine.
 ///
-/// One side is CONTAINER:PATH. With - in the place of the other one a tar archive is written to standard output or read from
-/// standard input. A directory that ends with /. is copied without itself.
+/// One side is CONTAINER:PATH. With - as the other side, a tar archive goes to standard output or comes from standard input. DIR/.
+/// copies only the contents of a directory.
 ///
 /// Example: berth cp web:/etc/hosts . ; berth cp page.html web:/www/
 #[derive(Debug, Clone, Args)]
@@ -78,15 +80,18 @@ pub(crate) struct CpArgs {
     /// Where to
     #[arg(value_name = "TARGET", allow_hyphen_values = true)]
     pub(crate) to: String,
-    /// Owners come with the files, as far as this side may set them
+    /// Keep the owners of the files, as far as permitted
     #[arg(short, long)]
     pub(crate) archive: bool,
-    /// Where the source is a link, what it leads to
+    /// If the source is a link, copy its target
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
+    /// For docker's scripts: there is no output to silence
+    #[arg(short, long, hide = true)]
+    pub(crate) quiet: bool,
 }
 
-/// Show what a container changed of its image's files: A added, C changed, D deleted
+/// Show which files a container has changed: A added, C changed, D deleted
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DiffArgs {
     /// The container, by name or id
@@ -99,11 +104,13 @@ pub(crate) struct ExportContainerArgs {
     /// The container, by name or id
     pub(crate) container: String,
     /// Write to this file instead of standard output
-    #[arg(long, value_name = "FILE")]
+    #[arg(short = 'o', long = "output", visible_alias = "file", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    _output: FileOutput,
 }
 
-/// Make an image of a container and print its id
+/// Make an image from a container and print its id
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CommitArgs {
     /// The container, by name or id

@@ -4,17 +4,21 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::compose_more::{
+    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs,
+    ScaleArgs,
+};
 use super::compose_run::{ComposeExecArgs, ComposeRunArgs};
 
 /// Run the services of a compose file.
 ///
-/// The file is compose.yaml or docker-compose.yml, here or in a folder above, with its override file. Projects that
-/// docker-compose started are seen and can be taken over, and the other way round.
+/// The file is compose.yaml or docker-compose.yml, here or in a folder above, with its override file. docker-compose sees the same
+/// projects, and either program can change what the other has started.
 ///
 /// Example: berth compose up -d && berth compose ps && berth compose down
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeArgs {
-    /// A compose file; several are laid over each other, and - is standard input
+    /// A compose file; later ones override earlier ones, and - is standard input
     #[arg(short, long = "file", value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
     /// The project's name; that of its folder unless given
@@ -23,12 +27,24 @@ pub(crate) struct ComposeArgs {
     /// Where relative paths begin; the folder of the first file unless given
     #[arg(long, value_name = "DIR")]
     pub(crate) project_directory: Option<PathBuf>,
-    /// A file of variables in the place of .env
+    /// A file with variables, instead of .env
     #[arg(long = "env-file", value_name = "FILE")]
     pub(crate) env_files: Vec<PathBuf>,
-    /// Services of this profile belong to the project, too
+    /// Include the services of this profile
     #[arg(long = "profile", value_name = "NAME")]
     pub(crate) profiles: Vec<String>,
+    /// Colours and lines that change: never, always or auto
+    #[arg(long, value_name = "WHEN", value_parser = ["never", "always", "auto"])]
+    pub(crate) ansi: Option<String>,
+    /// The same as --ansi never
+    #[arg(long, hide = true)]
+    pub(crate) no_ansi: bool,
+    /// How to show progress: auto, tty, plain or quiet
+    #[arg(long, value_name = "HOW", value_parser = ["auto", "tty", "plain", "quiet"])]
+    pub(crate) progress: Option<String>,
+    /// Name containers as docker-compose in Python did: project_service_1
+    #[arg(long)]
+    pub(crate) compatibility: bool,
     #[command(subcommand)]
     pub(crate) command: ComposeCommand,
 }
@@ -44,6 +60,9 @@ pub(crate) enum ComposeCommand {
     Run(Box<ComposeRunArgs>),
     Build(ComposeBuildArgs),
     Pull(ComposePullArgs),
+    Push(ComposePushArgs),
+    Images(ComposeImagesArgs),
+    #[command(visible_alias = "convert")]
     Config(ConfigArgs),
     Create(CreateArgs),
     /// Start services that were stopped
@@ -52,12 +71,21 @@ pub(crate) enum ComposeCommand {
     Restart(ComposeStopArgs),
     Kill(ComposeKillArgs),
     Rm(ComposeRmArgs),
+    /// Pause services
+    Pause(ServicesArgs),
+    /// Continue paused services
+    Unpause(ServicesArgs),
+    Wait(ComposeWaitArgs),
+    Scale(ScaleArgs),
+    Cp(ComposeCpArgs),
+    Stats(ComposeStatsArgs),
     /// Print the processes of services
     Top(ServicesArgs),
     Port(ComposePortArgs),
     Events(ComposeEventsArgs),
     /// Print all projects that the engine has
     Ls(ProjectsArgs),
+    Version(ComposeVersionArgs),
 }
 
 /// Services by name.
@@ -68,13 +96,13 @@ pub(crate) struct ServicesArgs {
     pub(crate) services: Vec<String>,
 }
 
-/// Make and start all that the files say.
+/// Create and start the services of the files.
 ///
-/// What is there and has not changed stays as it is. In the foreground the output of all services is shown, and Ctrl-C
-/// stops them.
+/// Services that have not changed keep their containers. In the foreground it shows the output of all services, and Ctrl-C stops
+/// them.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct UpArgs {
-    /// Services, and those that they need; all unless given
+    /// Services, with their dependencies; all unless given
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Leave the services running in the background
@@ -82,16 +110,16 @@ pub(crate) struct UpArgs {
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) making: MakingArgs,
-    /// Leave out services that the named ones need
+    /// Leave out dependencies of the named services
     #[arg(long)]
     pub(crate) no_deps: bool,
     /// Make and start nothing but the containers
     #[arg(long, conflicts_with = "detach")]
     pub(crate) no_start: bool,
-    /// Return when all run, and are healthy if they have a health check
+    /// Return when all services run, and are healthy if they have a health check
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Longest such wait, in seconds
+    /// Longest time to wait, in seconds
     #[arg(long, value_name = "SECONDS", requires = "wait")]
     pub(crate) wait_timeout: Option<u64>,
     /// Stop all when one container ends
@@ -114,42 +142,42 @@ pub(crate) struct UpArgs {
 /// How containers are made, for `up` and `create`.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct MakingArgs {
-    /// Build images first, though they are here
+    /// Build images first, even if they exist
     #[arg(long)]
     pub(crate) build: bool,
-    /// Build no image, though it is missing
+    /// Do not build missing images
     #[arg(long, conflicts_with = "build")]
     pub(crate) no_build: bool,
-    /// When images are fetched: always, missing or never; as the files say unless given
+    /// When to pull images: always, missing or never; as the files say unless given
     #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
     pub(crate) pull: Option<String>,
-    /// Fetch without showing how far it is
+    /// Pull without showing progress
     #[arg(long)]
     pub(crate) quiet_pull: bool,
-    /// Make all containers anew
+    /// Recreate all containers
     #[arg(long)]
     pub(crate) force_recreate: bool,
-    /// Make no container anew, whatever has changed
+    /// Keep existing containers, even if their service has changed
     #[arg(long, conflicts_with = "force_recreate")]
     pub(crate) no_recreate: bool,
-    /// With --force-recreate: those that the named services need, too
+    /// With --force-recreate: also recreate dependencies
     #[arg(long)]
     pub(crate) always_recreate_deps: bool,
-    /// New containers get new volumes where those have no name
+    /// Give new containers new anonymous volumes
     #[arg(short = 'V', long)]
     pub(crate) renew_anon_volumes: bool,
-    /// Remove containers of services that are in no file
+    /// Remove containers of services that the files no longer have
     #[arg(long)]
     pub(crate) remove_orphans: bool,
-    /// How many containers a service has
+    /// Number of containers of a service
     #[arg(long, value_name = "SERVICE=NUMBER")]
     pub(crate) scale: Vec<String>,
 }
 
-/// Make the containers without starting them.
+/// Create the containers without starting them.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct CreateArgs {
-    /// Services, and those that they need; all unless given
+    /// Services, with their dependencies; all unless given
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     #[command(flatten)]
@@ -165,10 +193,10 @@ pub(crate) struct DownArgs {
     /// Remove volumes, too
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Remove images, too: all, or local for those that were built and have no name in the files
+    /// Remove images, too: all, or local for built images without a name in the files
     #[arg(long, value_name = "WHICH", value_parser = ["all", "local"])]
     pub(crate) rmi: Option<String>,
-    /// Remove containers of services that are in no file
+    /// Remove containers of services that the files no longer have
     #[arg(long)]
     pub(crate) remove_orphans: bool,
     /// Seconds from a stop signal to the kill
@@ -191,10 +219,33 @@ pub(crate) struct ComposePsArgs {
     /// Only the names of services
     #[arg(long = "services", id = "names")]
     pub(crate) names: bool,
-    /// table, json, or a template in Go's words
+    /// table, json for a document on each line, or a template in Go's words
     #[arg(long = "format", value_name = "FORMAT")]
     pub(crate) template: Option<String>,
+    /// Only those in this state: created, running, paused, restarting, removing, exited or dead
+    #[arg(long, value_name = "STATE", value_parser = STATES)]
+    pub(crate) status: Vec<String>,
+    /// The same as status=STATE
+    #[arg(long, value_name = "status=STATE")]
+    pub(crate) filter: Option<String>,
+    /// Show ids and commands whole
+    #[arg(long)]
+    pub(crate) no_trunc: bool,
+    /// For docker-compose's scripts: containers of removed services are always shown
+    #[arg(long, hide = true)]
+    pub(crate) orphans: bool,
 }
+
+/// The states that a container can be in.
+const STATES: [&str; 7] = [
+    "created",
+    "running",
+    "paused",
+    "restarting",
+    "removing",
+    "exited",
+    "dead",
+];
 
 /// Print the output of services.
 #[derive(Debug, Clone, Args)]
@@ -202,10 +253,10 @@ pub(crate) struct ComposeLogsArgs {
     /// Services; all unless given
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Go on as it comes
+    /// Follow the output
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only the last so many lines of each container, or all
+    /// Number of lines from the end of each log, or all
     #[arg(short = 'n', long, value_name = "LINES", default_value = "all")]
     pub(crate) tail: String,
     /// Show times before the lines
@@ -220,7 +271,7 @@ pub(crate) struct ComposeLogsArgs {
     /// Show the lines without names before them
     #[arg(long)]
     pub(crate) no_log_prefix: bool,
-    /// Taken for docker-compose's sake: names have a colour on terminals only
+    /// For docker-compose's scripts: names have a colour on terminals only
     #[arg(long, hide = true)]
     pub(crate) no_color: bool,
 }
@@ -231,38 +282,38 @@ pub(crate) struct ComposeBuildArgs {
     /// Services; all unless given
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Do every step anew
+    /// Do not use the build cache
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Ask registries for images, though they are here
+    /// Pull base images even if they are here
     #[arg(long)]
     pub(crate) pull: bool,
     /// A value for an ARG; without one it is taken from the environment
     #[arg(long, value_name = "NAME[=VALUE]")]
     pub(crate) build_arg: Vec<String>,
-    /// Say nothing of the steps
+    /// Print no build output
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
-/// Fetch the images of services.
+/// Pull the images of services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePullArgs {
     /// Services; all unless given
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Those that they need, too
+    /// Include dependencies
     #[arg(long)]
     pub(crate) include_deps: bool,
-    /// Go on when an image cannot be fetched
+    /// Continue if an image cannot be pulled
     #[arg(long)]
     pub(crate) ignore_pull_failures: bool,
-    /// Say nothing of how far it is
+    /// Print no progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
-/// Print the files as one, with all variables, or what is wrong with them.
+/// Print the files as one, with all variables replaced, or report errors.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConfigArgs {
     /// Only check the files
@@ -319,7 +370,7 @@ pub(crate) struct ComposeRmArgs {
     /// Remove their volumes that have no name
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Taken for docker-compose's sake: nothing is asked
+    /// Do not ask; without a terminal there is no question
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -339,7 +390,7 @@ pub(crate) struct ComposePortArgs {
     pub(crate) index: Option<u32>,
 }
 
-/// Print what happens to the containers of a project, until it is ended.
+/// Print events of the containers of a project until Ctrl-C.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeEventsArgs {
     /// Services; all unless given
@@ -353,7 +404,7 @@ pub(crate) struct ComposeEventsArgs {
 /// Which projects to print.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ProjectsArgs {
-    /// Also those of which nothing runs
+    /// Include projects without running containers
     #[arg(short, long)]
     pub(crate) all: bool,
     /// Only names

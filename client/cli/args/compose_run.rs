@@ -48,7 +48,7 @@ impl ComposeExecArgs {
 
 /// Run a command in a new container of a service.
 ///
-/// Services that it needs are started first. Its ports are not published, as the service may have them.
+/// Starts the dependencies of the service first. Does not publish its ports, since the service may use them.
 #[derive(Debug, Clone, Default, Args)]
 #[command(override_usage = "berth compose run [OPTIONS] SERVICE [COMMAND] [ARGUMENT]...")]
 pub(crate) struct ComposeRunArgs {

@@ -259,16 +259,19 @@ pub(crate) struct PsArgs {
     /// Ids only
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Nothing is shortened
+    /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
     /// The last N containers, running or not
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) last: Option<u32>,
+    /// The last container, running or not
+    #[arg(short, long, conflicts_with = "last")]
+    pub(crate) latest: bool,
     /// Only those that match, such as name=web, status=exited, label=a=b
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// What is shown, as a template in docker's words, such as '{{.Names}}'; 'table …' for columns
+    /// The output, as one of docker's templates, such as '{{.Names}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
@@ -288,6 +291,9 @@ pub(crate) struct StopArgs {
         allow_hyphen_values = true
     )]
     pub(crate) timeout: Option<i64>,
+    /// The signal that stops them; the container's own unless given
+    #[arg(short, long)]
+    pub(crate) signal: Option<String>,
 }
 
 /// Stop containers and start them again, at a new address.
@@ -305,6 +311,9 @@ pub(crate) struct RestartArgs {
         allow_hyphen_values = true
     )]
     pub(crate) timeout: Option<i64>,
+    /// The signal that stops them; the container's own unless given
+    #[arg(short, long)]
+    pub(crate) signal: Option<String>,
 }
 
 /// Send a signal to running containers.
@@ -326,9 +335,12 @@ pub(crate) struct InspectArgs {
     /// Containers or images, by name or id
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// What is shown, as a template in docker's words
+    /// The output, as one of docker's templates
     #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
+    /// Only what is of this kind
+    #[arg(long = "type", value_name = "KIND", value_parser = ["container", "image"])]
+    pub(crate) kind: Option<String>,
 }
 
 /// List images.
@@ -336,16 +348,22 @@ pub(crate) struct InspectArgs {
 pub(crate) struct ImagesArgs {
     /// Only images of this name
     pub(crate) reference: Option<String>,
+    /// Only those that match, such as dangling=true, label=a=b
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    pub(crate) filter: Vec<String>,
+    /// For docker's scripts: there are no further images between those that are listed
+    #[arg(short, long, hide = true)]
+    pub(crate) all: bool,
     /// Ids only
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// Also the digests by which registries know them
     #[arg(long)]
     pub(crate) digests: bool,
-    /// Nothing is shortened
+    /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// What is shown, as a template in docker's words, such as '{{.Repository}}'; 'table …' for columns
+    /// The output, as one of docker's templates, such as '{{.Repository}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }
@@ -355,7 +373,7 @@ pub(crate) struct ImagesArgs {
 /// Example: tar -C rootfs -c . | berth import - app
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImportArgs {
-    /// The archive; - is standard input
+    /// The archive; - is standard input, a URL is fetched by the engine
     pub(crate) archive: PathBuf,
     /// The image's name
     #[arg(value_name = "NAME[:TAG]")]

@@ -2,7 +2,7 @@
 
 mod flags;
 
-pub(crate) use flags::described;
+pub(crate) use flags::{CLIENTS, PEERS, described};
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -73,15 +73,6 @@ impl Line {
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.given.get(name).map(String::as_str)
     }
-
-    /// The value of a number; `default` if it was not given.
-    pub(crate) fn number(&self, name: &str, default: u64) -> Result<u64, Refused> {
-        let Some(text) = self.get(name) else {
-            return Ok(default);
-        };
-        text.parse()
-            .map_err(|_| unreadable(format!("invalid value {text:?} for flag -{name}: parse error")))
-    }
 }
 
 /// Reads a command line without the program's name, and the environment.
@@ -116,7 +107,7 @@ pub(crate) fn read(
         if matches!(name, "help" | "h") {
             return Ok(Request::Help);
         }
-        let Some((name, kind, _)) = FLAGS.iter().find(|(known, _, _)| *known == name) else {
+        let Some((name, kind, _)) = FLAGS.iter().find(|(known, _, _)| known == name) else {
             return Err(unreadable(format!("flag provided but not defined: -{name}")));
         };
         let value = match value {
@@ -175,7 +166,7 @@ impl Line {
                 None => self
                     .warnings
                     .push(format!("unrecognized environment variable {variable}")),
-                Some((name, _, _)) if self.given.contains_key(name) => {}
+                Some((name, _, _)) if self.given.contains_key(name.as_str()) => {}
                 Some((name, kind, _)) => self
                     .take(name, *kind, value)
                     .map_err(|why| unreadable(format!("{why} for {variable}: parse error")))?,
@@ -204,7 +195,7 @@ impl Line {
             let known = FLAGS
                 .iter()
                 .find(|(known, kind, _)| *known == name && !matches!(kind, Kind::Gone(_)));
-            let known = known.filter(|(known, _, _)| !matches!(*known, "config-file" | "version"));
+            let known = known.filter(|(known, _, _)| !matches!(known.as_str(), "config-file" | "version"));
             let Some((name, kind, _)) = known else {
                 return Err(refuse(format!("{place}: there is no such setting")));
             };
@@ -216,8 +207,8 @@ impl Line {
 
     /// Refuses what is not supported, and notes what has no effect.
     fn check(&mut self) -> Result<(), Refused> {
-        for (name, kind, _) in FLAGS {
-            let Some(value) = self.given.get(name) else {
+        for (name, kind, _) in FLAGS.iter() {
+            let Some(value) = self.given.get(name.as_str()) else {
                 continue;
             };
             match kind {
@@ -293,7 +284,6 @@ mod tests {
             line.warnings,
             ["--snapshot has no effect: 2.x takes it from command lines of 0.4, and ignores it as well"]
         );
-        assert_eq!(line.number("snapshot-count", 7), Ok(7));
         for words in ["-version", "--version", "--version=1 --name x"] {
             assert_eq!(self::line(words, &[]), Ok(Request::Version), "{words}");
         }
@@ -312,7 +302,7 @@ mod tests {
         ];
         let line = served("--name flag", &environment);
         assert_eq!((line.get("name"), line.get("cors")), (Some("flag"), None));
-        assert_eq!(line.number("snapshot-count", 7), Ok(5));
+        assert_eq!(line.get("snapshot-count"), Some("5"));
         assert_eq!(line.warnings, ["unrecognized environment variable ETCD_NONSENSE"]);
     }
 

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::docker_words::DriverOptions;
 use super::{
     AttachArgs, BuildArgs, CommitArgs, CpArgs, DiffArgs, EventsArgs, ExecArgs, ExportContainerArgs,
     HistoryArgs, ImagesArgs, ImportArgs, InspectArgs, KillArgs, LoadArgs, LoginArgs, LogoutArgs, LogsArgs,
@@ -85,7 +86,7 @@ pub(crate) enum ContainerCommand {
     Wait(WaitArgs),
 }
 
-/// Flags of all prunes. There is no question: what is said is done.
+/// Flags of all prunes.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PruneArgs {
     /// Images: all that no container uses. Volumes: also those with a name
@@ -94,7 +95,7 @@ pub(crate) struct PruneArgs {
     /// Only those that match, such as until=24h, label=a=b
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// Taken for docker's sake: nothing is asked
+    /// Do not ask; without a terminal there is no question
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -159,9 +160,8 @@ pub(crate) struct VolumeCreateArgs {
     /// A label
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<String>,
-    /// An option of the driver
-    #[arg(long = "opt", value_name = "KEY=VALUE")]
-    pub(crate) opt: Vec<String>,
+    #[command(flatten)]
+    pub(crate) options: DriverOptions,
 }
 
 /// Several things, by name or id.
@@ -170,6 +170,9 @@ pub(crate) struct NamesArgs {
     /// Names or ids
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
+    /// The output, as one of docker's templates
+    #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
+    pub(crate) template: Option<String>,
 }
 
 /// Several things to remove.
@@ -192,9 +195,20 @@ pub(crate) struct ListArgs {
     /// Only those that match, such as name=web, label=a=b
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// Nothing is shortened
+    /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
+    /// The output, as one of docker's templates, such as '{{.Name}}'; 'table …' for columns
+    #[arg(long = "format", value_name = "TEMPLATE")]
+    pub(crate) template: Option<String>,
+}
+
+/// What is told of the engine as a whole.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct InfoArgs {
+    /// The output, as one of docker's templates, such as '{{.ServerVersion}}'
+    #[arg(short = 'f', long = "format", value_name = "TEMPLATE")]
+    pub(crate) template: Option<String>,
 }
 
 /// Work with networks
@@ -254,9 +268,8 @@ pub(crate) struct NetworkCreateArgs {
     /// A label
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<String>,
-    /// An option of the driver
-    #[arg(long = "opt", value_name = "KEY=VALUE")]
-    pub(crate) opt: Vec<String>,
+    #[command(flatten)]
+    pub(crate) options: DriverOptions,
 }
 
 /// Flags of taking part.
@@ -303,7 +316,7 @@ pub(crate) enum SystemCommand {
     Df,
     Events(EventsArgs),
     /// Print the state of the engine
-    Info,
+    Info(InfoArgs),
     /// Remove containers that do not run, networks without containers, images without names, and with --volumes volumes
     Prune(SystemPruneArgs),
 }

@@ -149,8 +149,8 @@ pub(crate) struct WatchArgs {
 
 /// Remove keys or containers: what begins with a slash is a key.
 ///
-/// `berth rm /message` removes a key of the store, `berth rm web` a container of the engine. Exit codes are etcdctl's for keys (2 no store answers, 4 the store refuses), docker's for
-/// containers (1).
+/// `berth rm /message` removes a key of the store, `berth rm web` a container of the engine. Exit codes are etcdctl's for keys (2
+/// no store answers, 4 the store refuses), docker's for containers (1).
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RmArgs {
     /// Keys (with a slash in front) or containers
@@ -236,10 +236,10 @@ pub(crate) struct TreeArgs {
     pub(crate) quorum: bool,
 }
 
-/// Print where a service answers, one ip:port a line.
+/// Print the addresses of a service, one ip:port a line.
 ///
-/// NAME is that of a container, or of the service that its variables or labels name. Exit code 1 says that nothing runs
-/// under that name, 2 that no store answers.
+/// NAME is that of a container, or of a service named by its variables or labels. Exit code 1 means that there is no instance, 2
+/// that no store answers.
 ///
 /// Example: curl "http://$(berth lookup web --port 80 | head -n 1)/"
 #[derive(Debug, Clone, Args)]
@@ -247,10 +247,13 @@ pub(crate) struct LookupArgs {
     /// Only this port of the containers
     #[arg(short, long, value_name = "PORT[/PROTO]", value_parser = port_choice)]
     pub(crate) port: Option<PortChoice>,
-    /// Print the list now and at each change, with an empty line behind it, until Ctrl-C
+    /// Only instances with this tag, such as the project of a compose file
+    #[arg(long)]
+    pub(crate) tag: Option<String>,
+    /// Print the list now and at each change, with an empty line after it, until Ctrl-C
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// A template for each address, or json; it has port, protocol, address, and container where that is known
+    /// A template for each address, or json; the fields are port, protocol, address and, if known, container
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
     /// Directory of the store that engines register containers in
@@ -261,10 +264,10 @@ pub(crate) struct LookupArgs {
     pub(crate) service: String,
 }
 
-/// Say why a service or a container is found, or why not.
+/// Explain why clients find a service or a container, or why not.
 ///
-/// One line for each instance, then the last changes. It asks the store, and the engine (--host) if one answers. Exit code 1 says
-/// that nothing is found under that name.
+/// One line for each instance, then the last changes. It asks the store and, if it answers, the engine (--host). Exit code 1 means
+/// that clients find nothing under that name.
 ///
 /// Example: berth why web
 #[derive(Debug, Clone, Args)]
@@ -316,12 +319,12 @@ pub(crate) fn port_choice(text: &str) -> Result<PortChoice, &'static str> {
     })
 }
 
-/// Run a command at every change of a key, or of the places of a service.
+/// Run a command at every change of a key, or of the addresses of a service.
 ///
-/// The command finds the change in ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.
+/// The command gets the change in ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.
 ///
-/// With --service it runs at once and then whenever the service answers elsewhere, one at a time, and finds the name in
-/// BERTH_SERVICE and each ip:port in BERTH_ADDRESSES, with a space between them.
+/// With --service the command runs at once and then at each change of the addresses, one run at a time. It gets the name in
+/// BERTH_SERVICE and all ip:port in BERTH_ADDRESSES, separated by spaces.
 ///
 /// Example: berth exec-watch --service web -- sh -c 'echo "$BERTH_ADDRESSES"'
 #[derive(Debug, Clone, Args)]
@@ -334,7 +337,7 @@ pub(crate) struct ExecWatchArgs {
     /// Everything below the key too
     #[arg(short, long, conflicts_with = "service")]
     pub(crate) recursive: bool,
-    /// The places of this service in place of a key
+    /// Watch the addresses of this service instead of a key
     #[arg(long, value_name = "NAME")]
     pub(crate) service: Option<String>,
     /// Only this port of the service
@@ -356,13 +359,20 @@ pub(crate) struct ExecWatchArgs {
 
 /// Hold a lock while a command runs, or until Ctrl-C.
 ///
-/// Prints the index of the lock when it is held. The holders of one lock take turns in the order in which they came.
-/// The exit code is that of the command.
+/// Prints the index of the lock when it holds it. Waiting clients get the lock in the order of their requests. The exit code is
+/// that of the command.
 ///
-/// On a store with the lock module the lock is that of /mod/v2/lock/KEY. Elsewhere its queue are in-order keys below KEY.
+/// If the lock cannot be renewed, the command ends before another client can hold it: it gets SIGTERM after three quarters of
+/// --ttl, and SIGKILL after nine tenths. All processes that it has started end with it, daemons too. It also ends if this process
+/// is killed, or suspended (Ctrl-Z) for that long.
+///
+/// The command finds the index of its lock in BERTH_LOCK_INDEX. Each holder has a larger one than those before it, so a database can
+/// refuse a write that comes with a smaller index than the last one.
+///
+/// A store with the lock module has the lock at /mod/v2/lock/KEY; on other stores the queue is made of in-order keys below KEY.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LockArgs {
-    /// Seconds until the lock is free when its holder is gone; it is renewed at a third of it
+    /// Seconds until the lock is free after its holder is gone; the holder renews it after a third of that time
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(2..=86_400))]
     pub(crate) ttl: u64,
@@ -375,14 +385,15 @@ pub(crate) struct LockArgs {
 
 /// Take part in the election of a leader, or watch one.
 ///
-/// Prints the name of each leader, one in a line. With NAME, waits to lead, and leads until Ctrl-C.
+/// Prints the name of each leader, one in a line. With NAME, waits to lead, and leads until Ctrl-C. If the leadership cannot be
+/// renewed, it says so on standard error after three quarters of --ttl, while no other candidate can lead yet.
 ///
-/// On a store with the leader module the election is that of /mod/v2/leader/KEY: GET there tells the leader's name, and
-/// those who stand lead in the order in which they came. A name stands for one: whoever comes with the name of the leader
-/// leads, too. Elsewhere the key holds the name of the leader.
+/// A store with the leader module has the election at /mod/v2/leader/KEY: GET returns the name of the leader, and candidates lead
+/// in the order of their requests. Give each candidate its own name: a second client that uses the leader's name also counts as
+/// leader. On other stores KEY holds the name of the leader.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ElectArgs {
-    /// Seconds until another one can lead when the leader is gone; it is renewed at a third of it
+    /// Seconds until another candidate can lead after the leader is gone; the leader renews after a third of that time
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(2..=86_400))]
     pub(crate) ttl: u64,
@@ -398,9 +409,9 @@ pub(crate) struct ElectArgs {
 
 /// Write keys as JSON lines, for `berth import --keys`.
 ///
-/// Each line is {"key":…,"value":…} or {"key":…,"dir":true}, with ttl, createdIndex and modifiedIndex. The store is read
-/// one directory after the other: what changes meanwhile may be in or not. Hidden keys (_name) are in no listing; give
-/// their names.
+/// Each line is {"key":…,"value":…} or {"key":…,"dir":true}, with ttl, createdIndex and modifiedIndex. It reads the store one
+/// directory after the other, so changes made meanwhile may be missing. Listings have no hidden keys (_name): name them to export
+/// them.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExportArgs {
     /// Keys or directories, with a slash in front
@@ -420,13 +431,13 @@ pub(crate) struct ExportArgs {
 pub(crate) struct ImportWords {
     #[command(flatten)]
     pub(crate) image: ImportArgs,
-    /// The file holds keys, as `berth export` writes them
+    /// The file holds keys, as `berth export` writes them or /v2/keys answers
     #[arg(long, help_heading = "Keys", conflicts_with_all = ["reference", "change", "message"])]
     pub(crate) keys: bool,
     /// Put this in front of every key
     #[arg(long, value_name = "KEY", requires = "keys", help_heading = "Keys")]
     pub(crate) prefix: Option<String>,
-    /// Leave keys alone that are there
+    /// Keep existing keys as they are
     #[arg(long, requires = "keys", help_heading = "Keys")]
     pub(crate) skip_existing: bool,
 }

@@ -3,19 +3,19 @@
 use berth_sdk::Endpoint;
 use clap::{ArgGroup, Args};
 
-/// Tell somebody when instances of services go, and when the store has lost its majority.
+/// Send notices when services lose instances, and when the store has no majority.
 ///
-/// What went within a second is told at once, as one JSON document: `text` says it in words, and `notices` has for each the
-/// time, the reason, and how many instances are left. What cannot be told is tried five times. A restart is no loss.
+/// All losses within a second are one JSON document: `text` describes them in words, and `notices` has the time, the reason and the
+/// number of remaining instances for each. A notice that cannot be delivered is tried five times. Restarts are not reported.
 ///
 /// Example: berth notify --url "$CHAT_HOOK"
 #[derive(Debug, Clone, Args)]
 #[command(group = ArgGroup::new("receiver").required(true).multiple(true))]
 pub(crate) struct NotifyArgs {
-    /// Command that finds the document on its standard input
+    /// Command that gets the document on its standard input
     #[arg(long, value_name = "COMMAND", group = "receiver")]
     pub(crate) command: Option<String>,
-    /// URL that the document is sent to by POST
+    /// URL to send the document to, by POST
     #[arg(long, value_name = "URL", value_parser = url, group = "receiver")]
     pub(crate) url: Option<HookUrl>,
     /// Only these services; all without it

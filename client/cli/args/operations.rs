@@ -9,14 +9,14 @@ use super::tls::GatewayTlsFlags;
 
 /// Take a backup of a live store
 ///
-/// One consistent image of one member: keys, hidden ones too, with their indexes and times to live, and the history
-/// for watches. The file is checked while it comes in, is on the disk before it has its name, and never replaces another
-/// one. It holds every write that was answered before the backup began.
+/// One consistent image of one member: keys, hidden ones too, with their indexes and times to live, and the history for watches.
+/// The file is checked on arrival, is on the disk before it gets its name, and never replaces another one. It has every write that
+/// was acknowledged before the backup began.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BackupArgs {
     /// The file to make
     pub(crate) file: PathBuf,
-    /// Take what a member has without a quorum; the last writes may be missing
+    /// Save the state of one member without a quorum; the last writes may be missing
     #[arg(long)]
     pub(crate) stale: bool,
 }
@@ -42,15 +42,15 @@ pub(crate) struct RestoreArgs {
     /// All members that are restored from this file, this one too; without it the member is alone
     #[arg(long, value_name = "NAME=URL[,..]")]
     pub(crate) initial_cluster: Option<String>,
-    /// Tells clusters apart that are restored from the same file to the same URLs; the same for all members
+    /// Tells apart clusters that are restored from the same file to the same URLs; the same for all members
     #[arg(long, value_name = "TOKEN", default_value = "berth-cluster")]
     pub(crate) initial_cluster_token: String,
 }
 
 /// Run a gateway to a store
 ///
-/// It keeps no keys: requests of clients go to a member that answers, watches stay open through it, and the list of
-/// members is looked at again and again. Members are named with --endpoints, --initial-cluster, --discovery or --discovery-srv.
+/// It stores no keys and forwards requests and watches to a member that answers. It follows changes of the membership. Members are
+/// named with --endpoints, --initial-cluster, --discovery or --discovery-srv.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProxyArgs {
     /// Addresses for clients, separated by commas; port 0 takes a free one
@@ -72,29 +72,31 @@ pub(crate) struct ProxyArgs {
     /// Directory in another store where the members that form the cluster find each other, in place of --endpoints
     #[arg(long, env = "BERTH_DISCOVERY", value_name = "URL")]
     pub(crate) discovery: Option<String>,
-    /// HTTP proxy by which --discovery is asked
+    /// HTTP proxy for --discovery
     #[arg(long, env = "BERTH_DISCOVERY_PROXY", value_name = "HOST:PORT")]
     pub(crate) discovery_proxy: Option<String>,
-    /// Of several clusters of the domain: _etcd-client-NAME._tcp
+    /// The cluster, if the domain has several: _etcd-client-NAME._tcp
     #[arg(long, env = "BERTH_DISCOVERY_SRV_NAME", value_name = "NAME")]
     pub(crate) discovery_srv_name: Option<String>,
-    /// Server that is asked for the records; those of /etc/resolv.conf unless given
+    /// DNS server for the records; those of /etc/resolv.conf unless given
     #[arg(long, env = "BERTH_DNS_SERVER", value_name = "IP:PORT")]
     pub(crate) dns_server: Option<SocketAddr>,
     /// Let only GET through
     #[arg(long, env = "BERTH_PROXY_READ_ONLY")]
     pub(crate) read_only: bool,
-    /// Milliseconds that a member which failed is not tried again
+    /// Milliseconds until a failed member is tried again
     #[arg(
         long,
+        alias = "proxy-failure-wait",
         env = "BERTH_PROXY_FAILURE_WAIT",
         value_name = "MS",
         default_value_t = 5_000
     )]
     pub(crate) failure_wait: u64,
-    /// Milliseconds between two looks at the list of members
+    /// Milliseconds between two requests for the list of members
     #[arg(
         long,
+        alias = "proxy-refresh-interval",
         env = "BERTH_PROXY_REFRESH_INTERVAL",
         value_name = "MS",
         default_value_t = 30_000
@@ -103,22 +105,25 @@ pub(crate) struct ProxyArgs {
     /// Milliseconds for a connection to a member
     #[arg(
         long,
+        alias = "proxy-dial-timeout",
         env = "BERTH_PROXY_DIAL_TIMEOUT",
         value_name = "MS",
         default_value_t = 1_000
     )]
     pub(crate) dial_timeout: u64,
-    /// Milliseconds in which what was sent to a member has to arrive; 0: no limit
+    /// Milliseconds for a request to reach a member; 0: no limit
     #[arg(
         long,
+        alias = "proxy-write-timeout",
         env = "BERTH_PROXY_WRITE_TIMEOUT",
         value_name = "MS",
         default_value_t = 5_000
     )]
     pub(crate) write_timeout: u64,
-    /// Milliseconds in which the answer of a member has to begin; 0: no limit, which watches need
+    /// Milliseconds until a member's answer begins; 0: no limit, which watches need
     #[arg(
         long,
+        alias = "proxy-read-timeout",
         env = "BERTH_PROXY_READ_TIMEOUT",
         value_name = "MS",
         default_value_t = 0

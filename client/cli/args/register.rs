@@ -6,17 +6,20 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use berth_discovery::layout::RegistryLayout;
+use berth_sdk::Endpoint;
 use clap::{ArgGroup, Args};
 
 use super::keys::duration;
-use super::servers::RegistryLayout;
-use crate::announce::why_no_segment;
-use crate::places::is_host;
+use super::servers::layout;
+use berth_discovery::announce::why_no_segment;
+use berth_discovery::places::is_host;
 
-/// Register a process that is no container, for as long as it runs.
+/// Register a process outside containers while it runs.
 ///
-/// It is found as a container of that name is: by `berth lookup`, DNS and templates. With COMMAND it is registered while that
-/// runs; its keys go before it gets SIGTERM, and the exit code is its own. Without, until Ctrl-C.
+/// Clients find it like a container of that name: by `berth lookup`, DNS and templates. With COMMAND it stays registered while the
+/// command runs; the keys are removed before the command gets SIGTERM, and the exit code is that of the command. The command ends
+/// if this process is killed. Without COMMAND the service stays registered until Ctrl-C.
 ///
 /// Example: berth register --name db --addr 10.0.0.5:5432 --check tcp -- postgres -D /data
 #[derive(Debug, Clone, Args)]
@@ -30,7 +33,7 @@ pub(crate) struct RegisterArgs {
     /// It has the names of the services, and below each the flags of this command by their names.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tag", "check"])]
     pub(crate) file: Option<PathBuf>,
-    /// Seconds that the keys live when this command is killed; they are refreshed at a third of it
+    /// Seconds that the keys outlive this process if it is killed; it renews them after a third of that time
     #[arg(long, env = "BERTH_TTL", value_name = "SECONDS", default_value_t = 30,
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) ttl: u64,
@@ -42,7 +45,7 @@ pub(crate) struct RegisterArgs {
         long,
         env = "BERTH_REGISTRY_LAYOUT",
         value_name = "LAYOUT[,..]",
-        value_enum,
+        value_parser = layout(),
         value_delimiter = ',',
         default_value = "plain",
         hide_possible_values = true
@@ -65,7 +68,7 @@ pub(crate) struct ServiceFlags {
     /// Tags, as SERVICE_TAGS gives them to containers
     #[arg(long, value_name = "TAG[,..]", value_delimiter = ',')]
     pub(crate) tag: Vec<String>,
-    /// Whether it works: tcp, http:PATH or script:COMMAND; it is registered only while it does
+    /// Health check: tcp, http:PATH, a whole URL or script:COMMAND; clients find the service only while it succeeds
     #[arg(long, value_name = "CHECK", value_parser = check)]
     pub(crate) check: Option<Check>,
     /// Time between two checks
@@ -74,7 +77,7 @@ pub(crate) struct ServiceFlags {
     /// Longest time of a check
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = some_time)]
     pub(crate) timeout: Duration,
-    /// Checks that must fail one after the other until it is taken out
+    /// Failed checks in a row until the service is taken out
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) retries: u32,
 }
@@ -95,6 +98,8 @@ pub(crate) enum Check {
     Tcp,
     /// GET of this path is answered with a status below 400.
     Http(String),
+    /// The same at this server, wherever the service answers.
+    Url(Endpoint, String),
     /// This command line ends with 0.
     Script(String),
 }
@@ -142,11 +147,23 @@ fn name(text: &str) -> Result<String, &'static str> {
 fn check(text: &str) -> Result<Check, &'static str> {
     match text.split_once(':') {
         None if text == "tcp" => Ok(Check::Tcp),
+        Some(("http" | "https", rest)) if rest.starts_with("//") => url(text),
         Some(("http", path)) if path.starts_with('/') => Ok(Check::Http(path.to_owned())),
         Some(("http", _)) => Err("the path behind http: must begin with a slash"),
         Some(("script", line)) if !line.trim().is_empty() => Ok(Check::Script(line.to_owned())),
-        None | Some(_) => Err("it must be tcp, http:PATH or script:COMMAND"),
+        None | Some(_) => Err("it must be tcp, http:PATH, http://HOST/PATH or script:COMMAND"),
     }
+}
+
+fn url(text: &str) -> Result<Check, &'static str> {
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    let (server, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let port = if scheme == "https" { 443 } else { 80 };
+    let server = Endpoint::parse(&format!("{scheme}://{server}"), Some(port));
+    let server = server.map_err(|_| "the URL must be http://HOST[:PORT]/PATH, or begin with https")?;
+    let path = path.split('#').next().unwrap_or_default();
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    Ok(Check::Url(server, format!("{slash}{path}")))
 }
 
 fn some_time(text: &str) -> Result<Duration, &'static str> {
@@ -197,7 +214,27 @@ mod tests {
             check("script:test -f /x"),
             Ok(Check::Script("test -f /x".to_owned()))
         );
-        for text in ["", "udp", "http", "http:x", "script:", "tcp:1"] {
+        for (text, server, path) in [
+            ("http://10.0.0.5/health", "http://10.0.0.5:80", "/health"),
+            ("https://a.example:8443?x=1#y", "https://a.example:8443", "/?x=1"),
+            ("http://127.0.0.1:8080", "http://127.0.0.1:8080", "/"),
+        ] {
+            let Ok(Check::Url(found, at)) = check(text) else {
+                panic!("{text}")
+            };
+            assert_eq!((found.to_string().as_str(), at.as_str()), (server, path));
+        }
+        for text in [
+            "",
+            "udp",
+            "http",
+            "http:x",
+            "script:",
+            "tcp:1",
+            "http://",
+            "http:///x",
+            "http://a:b/x",
+        ] {
             assert!(check(text).is_err(), "{text}");
         }
     }

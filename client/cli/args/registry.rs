@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Get images from a registry.
+use super::docker_words::FileOutput;
+
+/// Pull images from a registry.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PullArgs {
     /// The image; without a registry that of Docker Hub, without a tag `latest`
@@ -13,15 +15,15 @@ pub(crate) struct PullArgs {
     /// All tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
-    /// For which platform; only this machine's is taken
+    /// The platform; only that of this machine can be pulled
     #[arg(long, value_name = "OS/ARCHITECTURE")]
     pub(crate) platform: Option<String>,
-    /// Only the name in the end
+    /// Print only the name
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
-/// Send images to a registry.
+/// Push images to a registry.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PushArgs {
     /// The image, by a name that begins with its registry
@@ -30,12 +32,12 @@ pub(crate) struct PushArgs {
     /// All tags that the repository has here
     #[arg(short, long)]
     pub(crate) all_tags: bool,
-    /// Only the name in the end
+    /// Print only the name
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
-/// Write images to an archive that every engine loads.
+/// Write images to an archive that docker and berth can load.
 ///
 /// Example: berth save app | ssh other berth load
 #[derive(Debug, Clone, Args)]
@@ -44,38 +46,46 @@ pub(crate) struct SaveArgs {
     #[arg(required = true, value_name = "IMAGE")]
     pub(crate) images: Vec<String>,
     /// Where to; standard output unless given
-    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    #[arg(
+        short = 'o',
+        long = "output",
+        visible_short_alias = 'f',
+        visible_alias = "file",
+        value_name = "FILE"
+    )]
     pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    _output: FileOutput,
 }
 
-/// Take images out of an archive, of docker's or of OCI's form, compressed or not.
+/// Load images from an archive in docker's or OCI's format, compressed or not.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoadArgs {
     /// The archive; standard input unless given
     #[arg(short, long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
-    /// Only the names in the end
+    /// Print only the names
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
-/// Look for images in a registry that has a search, as Docker Hub has.
+/// Search images in a registry that supports it, such as Docker Hub.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SearchArgs {
-    /// A word of their names; another registry than Docker Hub stands in front: registry.example.org/app
+    /// A part of the name; for a registry other than Docker Hub put its host in front: registry.example.org/app
     pub(crate) term: String,
-    /// At most so many
+    /// Largest number of results
     #[arg(long, value_name = "NUMBER", default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) limit: u8,
-    /// Only those that match: stars=10, is-official=true
+    /// Filters, such as stars=10 or is-official=true
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// Nothing is shortened
+    /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }
 
-/// Show how an image came about, the newest step first.
+/// Show the steps that made an image, newest first.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HistoryArgs {
     /// The image, by name or id
@@ -83,7 +93,7 @@ pub(crate) struct HistoryArgs {
     /// Ids only
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Nothing is shortened
+    /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }
@@ -104,7 +114,7 @@ pub(crate) struct LoginArgs {
     pub(crate) password_stdin: bool,
 }
 
-/// Forget the login to a registry.
+/// Log out of a registry.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LogoutArgs {
     /// The registry; Docker Hub unless given

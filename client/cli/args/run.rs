@@ -10,10 +10,10 @@ pub(crate) struct MoreRunArgs {
     /// Attach to these streams only: stdin, stdout, stderr
     #[arg(short, long, value_name = "STREAM", ignore_case = true, value_parser = ["stdin", "stdout", "stderr"])]
     pub(crate) attach: Vec<String>,
-    /// When the image is fetched from its registry
+    /// When to pull the image
     #[arg(long, value_name = "WHEN", default_value = "missing", value_parser = ["always", "missing", "never"])]
     pub(crate) pull: String,
-    /// Say nothing while the image is fetched
+    /// Pull without output
     #[arg(long)]
     pub(crate) quiet: bool,
     /// Signals go to the container
@@ -28,7 +28,7 @@ pub(crate) struct MoreRunArgs {
     )]
     pub(crate) sig_proxy: bool,
 
-    /// Command that tells whether the container is healthy
+    /// Command that checks whether the container is healthy
     #[arg(long, value_name = "COMMAND", help_heading = "Health")]
     pub(crate) health_cmd: Option<String>,
     /// Time between two checks, such as 30s
@@ -59,7 +59,7 @@ pub(crate) struct MoreRunArgs {
     /// Read labels from a file
     #[arg(long, value_name = "FILE", help_heading = "Process")]
     pub(crate) label_file: Vec<PathBuf>,
-    /// A remark that only an inspect shows
+    /// An annotation, shown by inspect
     #[arg(long, value_name = "KEY=VALUE", help_heading = "Process")]
     pub(crate) annotation: Vec<String>,
     /// The runtime, by name
@@ -79,7 +79,7 @@ pub(crate) struct MoreRunArgs {
     /// How readily memory is swapped out, 0 to 100
     #[arg(long, value_name = "N", allow_hyphen_values = true, help_heading = "Limits")]
     pub(crate) memory_swappiness: Option<i64>,
-    /// Processes wait at the limit of memory instead of being killed
+    /// Let processes wait at the memory limit instead of killing them
     #[arg(long, help_heading = "Limits")]
     pub(crate) oom_kill_disable: bool,
     /// The cgroup above the container's

@@ -3,8 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use berth_discovery::layout::RegistryLayout;
+use berth_engine::AddressPool;
 use berth_node::ClientLimits;
-use clap::{Args, ValueEnum};
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::dns::{DnsFlags, StoreDnsFlags};
 use super::tls::{ApiTls, StoreTlsFlags, TlsFlags};
@@ -36,7 +39,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) listen_peer: String,
-    /// URLs that clients are told to use; those of --listen-client unless given
+    /// URLs that clients are told to use; where the store listens unless given
     #[arg(
         long,
         env = "BERTH_ADVERTISE_CLIENT_URLS",
@@ -45,7 +48,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) advertise_client_urls: Vec<String>,
-    /// URLs that the other members are told to use; the one of --listen-peer unless given
+    /// URLs that the other members are told to use; where this one listens for them unless given
     #[arg(
         long,
         env = "BERTH_INITIAL_ADVERTISE_PEER_URLS",
@@ -69,7 +72,7 @@ pub(crate) struct StoreFlags {
     /// Beforehand: curl URL/_config/size -X PUT -d value=3
     #[arg(long, env = "BERTH_DISCOVERY", value_name = "URL", help_heading = "Store")]
     pub(crate) discovery: Option<String>,
-    /// HTTP proxy by which --discovery is asked
+    /// HTTP proxy for --discovery
     #[arg(
         long,
         env = "BERTH_DISCOVERY_PROXY",
@@ -77,7 +80,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) discovery_proxy: Option<String>,
-    /// What becomes of one more than --discovery wants: exit, or proxy, a gateway to the others
+    /// What to do if the cluster of --discovery is full: exit, or proxy to run as a gateway to it
     #[arg(
         long,
         env = "BERTH_DISCOVERY_FALLBACK",
@@ -97,7 +100,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) discovery_srv: Option<String>,
-    /// Of several clusters of the domain: _etcd-server-NAME._tcp
+    /// The cluster, if the domain has several: _etcd-server-NAME._tcp
     #[arg(
         long,
         env = "BERTH_DISCOVERY_SRV_NAME",
@@ -105,7 +108,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) discovery_srv_name: Option<String>,
-    /// Server that is asked for the records; those of /etc/resolv.conf unless given
+    /// DNS server for the records; those of /etc/resolv.conf unless given
     #[arg(
         long,
         env = "BERTH_DNS_SERVER",
@@ -123,7 +126,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) initial_cluster_state: String,
-    /// Tells clusters apart that are formed at the same URLs; the same for all members
+    /// Tells apart clusters that are formed at the same URLs; the same for all members
     #[arg(
         long,
         env = "BERTH_INITIAL_CLUSTER_TOKEN",
@@ -157,7 +160,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) heartbeat_interval: u64,
-    /// Milliseconds without a heartbeat after which another leader is looked for: at least 5 heartbeats
+    /// Milliseconds without a heartbeat until the members elect another leader: at least 5 heartbeats
     #[arg(
         long,
         env = "BERTH_ELECTION_TIMEOUT",
@@ -217,6 +220,7 @@ pub(crate) struct StoreFlags {
     /// Addresses where /metrics and /health are served by themselves; with https:// over the TLS for clients
     #[arg(
         long,
+        alias = "listen-metrics-urls",
         env = "BERTH_LISTEN_METRICS",
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
@@ -247,7 +251,7 @@ fn host(text: &str) -> Result<String, String> {
 /// Flags of an engine.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EngineFlags {
-    /// Where the engine keeps what need not survive a reboot
+    /// Directory for sockets and files that need not survive a reboot
     #[arg(
         long,
         env = "BERTH_RUN_DIR",
@@ -287,13 +291,13 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) socket_group: Option<String>,
-    /// Let a process without root and without any capability speak TLS and HTTP with clients
+    /// Handle TLS and HTTP of clients in a process without root and without capabilities
     ///
     /// It sees no file and no network of the host, and can make no system calls but those that move bytes between open sockets. The
     /// engine behind it, still root, takes requests of a known form. If that process ends, so does this one; containers run on.
     #[arg(long, env = "BERTH_PRIVILEGE_SPLIT", help_heading = "Engine")]
     pub(crate) privilege_split: bool,
-    /// User that this process becomes, by number or name; nothing else should run as it
+    /// User of that process, by number or name; run nothing else as this user
     #[arg(
         long,
         env = "BERTH_FRONT_USER",
@@ -306,10 +310,19 @@ pub(crate) struct EngineFlags {
     /// Name of the network bridge
     #[arg(long, env = "BERTH_BRIDGE", default_value = "berth0", help_heading = "Engine")]
     pub(crate) bridge: String,
-    /// Addresses of the containers, such as 172.29.0.0/16; unless given, the first start takes a subnet that the host does not
-    /// use, and the later ones keep it
+    /// Addresses of the containers, such as 172.29.0.0/16; unless given, the first start takes a /20 that the host does not use,
+    /// and the later ones keep it
     #[arg(long, env = "BERTH_SUBNET", value_name = "CIDR", help_heading = "Engine")]
     pub(crate) subnet: Option<String>,
+    /// Block of addresses, and the length of each prefix, for networks that are made without a subnet; may be given several times
+    #[arg(
+        long,
+        env = "BERTH_DEFAULT_ADDRESS_POOL",
+        value_name = "base=CIDR,size=LENGTH",
+        value_delimiter = ';',
+        help_heading = "Engine"
+    )]
+    pub(crate) default_address_pool: Vec<AddressPool>,
     /// Longest packet of the containers' networks; that of the host's default route unless given
     #[arg(
         long,
@@ -319,7 +332,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) mtu: Option<u32>,
-    /// URL that is asked for images of Docker Hub first; may be given several times
+    /// Mirror of Docker Hub that the engine asks first; may be given several times
     #[arg(
         long,
         env = "BERTH_REGISTRY_MIRROR",
@@ -328,8 +341,8 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) registry_mirror: Vec<String>,
-    /// Registry (HOST, HOST:PORT or a network) that is spoken to without verified TLS, as this host itself always is; may be
-    /// given several times
+    /// Registry (HOST, HOST:PORT or a network) to use without verified TLS, as registries on this host always are; may be given
+    /// several times
     #[arg(
         long,
         env = "BERTH_INSECURE_REGISTRY",
@@ -384,7 +397,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) advertise_host: Option<String>,
-    /// Seconds that a container's key lives without its engine; it is refreshed at a third of it
+    /// Seconds that a container's key outlives its engine, which renews it after a third of that time
     #[arg(
         long,
         env = "BERTH_TTL",
@@ -394,7 +407,7 @@ pub(crate) struct EngineFlags {
         help_heading = "Engine"
     )]
     pub(crate) ttl: u64,
-    /// User of the store that registers containers, where `berth auth enable` was said
+    /// User that registers containers, if the users of the store are switched on
     #[arg(
         long,
         env = "BERTH_STORE_USERNAME",
@@ -417,7 +430,7 @@ pub(crate) struct EngineFlags {
         long,
         env = "BERTH_REGISTRY_LAYOUT",
         value_name = "LAYOUT[,..]",
-        value_enum,
+        value_parser = layout(),
         value_delimiter = ',',
         default_value = "plain",
         hide_possible_values = true,
@@ -426,19 +439,42 @@ pub(crate) struct EngineFlags {
     pub(crate) registry_layout: Vec<RegistryLayout>,
 }
 
-/// The ways to write where containers are.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RegistryLayout {
-    /// PREFIX/NAME/PORT-PROTOCOL with ip:port
-    Plain,
-    /// The same with names, tags and attributes, as JSON documents below `PREFIX/_json`
-    Json,
-    /// Records of SkyDNS for the domain skydns.local
-    Skydns,
-    /// The keys of registrator
-    Registrator,
-    /// Backends and frontends of traefik 1
-    Traefik,
+/// The words for the layouts.
+const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
+    (
+        "plain",
+        RegistryLayout::Plain,
+        "PREFIX/NAME/PORT-PROTOCOL with ip:port",
+    ),
+    (
+        "json",
+        RegistryLayout::Json,
+        "The same with names, tags and attributes, as JSON documents below `PREFIX/_json`",
+    ),
+    (
+        "skydns",
+        RegistryLayout::Skydns,
+        "Records of SkyDNS for the domain skydns.local",
+    ),
+    (
+        "registrator",
+        RegistryLayout::Registrator,
+        "The keys of registrator",
+    ),
+    (
+        "traefik",
+        RegistryLayout::Traefik,
+        "Backends and frontends of traefik 1",
+    ),
+];
+
+/// Reads a layout, and tells the help and completions of all.
+pub(super) fn layout() -> impl TypedValueParser<Value = RegistryLayout> {
+    let values = LAYOUTS.map(|(word, _, help)| PossibleValue::new(word).help(help));
+    PossibleValuesParser::new(values).map(|word| {
+        let known = LAYOUTS.iter().find(|(known, ..)| *known == word);
+        known.map_or(RegistryLayout::Plain, |(_, layout, _)| *layout)
+    })
 }
 
 /// Run a store and an engine in the foreground.

@@ -126,6 +126,9 @@ pub(crate) struct WaitArgs {
 /// With --output json each line is a document.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EventsArgs {
+    /// What is shown of each, as a template in docker's words, such as '{{.Action}}'
+    #[arg(long = "format", value_name = "TEMPLATE")]
+    pub(crate) template: Option<String>,
     /// Also what was since this time: Unix seconds, a date, or an age such as 10m
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,

@@ -53,10 +53,10 @@ pub(crate) struct StatsArgs {
     /// Names or ids; all that run unless given
     #[arg(value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// Print once and end, which is what this does anyway
+    /// For docker-compose's scripts: it always prints once
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// What is shown, as a template in docker's words, such as '{{.Name}}'; 'table …' for columns
+    /// The output, as one of docker's templates, such as '{{.Name}}'; 'table …' for columns
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::keys::duration;
-use crate::follow::Wait;
+use berth_discovery::follow::Wait;
 
 /// Write files from templates, anew at each change of the keys and services that they read.
 ///
@@ -13,14 +13,16 @@ use crate::follow::Wait;
 /// file is written beside the old one, checked, and put in its place whole; its mode and owner stay. When something is wrong,
 /// the old file stays. Without TARGET the text is printed, once.
 ///
+/// Resources of confd (conf.d/*.toml), or its folder, are taken in place of a template; what they say goes before the flags.
+///
 /// Example: berth template haproxy.tmpl:/etc/haproxy/haproxy.cfg --check 'haproxy -c -f {{.src}}' --reload 'systemctl reload
 /// haproxy'
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TemplateArgs {
-    /// Command that looks at a new file, {{.src}}, before it is put in its place
+    /// Command that looks at a new file, {{.src}}, before it is put in the place of {{.dest}}
     #[arg(long, value_name = "COMMAND")]
     pub(crate) check: Option<String>,
-    /// Command that runs after files have changed
+    /// Command that runs after files have changed; with {{.src}}, for each of them
     #[arg(long, value_name = "COMMAND")]
     pub(crate) reload: Option<String>,
     /// Write the files and end
@@ -32,13 +34,13 @@ pub(crate) struct TemplateArgs {
     /// Owner of the files; that of the old file without it
     #[arg(long, value_name = "USER[:GROUP]", value_parser = owner)]
     pub(crate) owner: Option<Owner>,
-    /// How long it must be quiet after a change, and after how long nobody waits for that any more
+    /// Quiet time to wait for after a change, and the longest time to wait for it
     #[arg(long, value_name = "MIN[:MAX]", value_parser = wait, default_value = "100ms:2s")]
     pub(crate) wait: Wait,
     /// Directory of the store that engines register containers in
     #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
-    /// A template, and the file that is made of it
+    /// A template and the file that is made of it, or a resource or the folder of confd
     #[arg(required = true, value_name = "FILE[:TARGET]", value_parser = pair)]
     pub(crate) templates: Vec<TemplatePair>,
 }

@@ -9,7 +9,7 @@ use clap::builder::FalseyValueParser;
 /// Versions and suites of TLS, for every port that speaks it.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ProtocolFlags {
-    /// Cipher suites that are spoken, by the names of IANA; all safe ones without it. Those of TLS 1.3 stay unless one is named
+    /// Cipher suites to allow, by their IANA names; all safe ones without it. Those of TLS 1.3 stay unless one is named
     #[arg(
         long,
         env = "BERTH_CIPHER_SUITES",
@@ -57,7 +57,7 @@ pub(crate) struct TlsFlags {
     /// Revoked certificates of clients: lists in PEM, or one in DER
     #[arg(long, env = "BERTH_CLIENT_CRL_FILE", value_name = "FILE")]
     pub(crate) client_crl_file: Option<PathBuf>,
-    /// Common names of the clients that are let in; all without it
+    /// Accept only clients whose certificates have one of these common names; all without it
     #[arg(
         long,
         env = "BERTH_CLIENT_CERT_ALLOWED_CN",
@@ -65,7 +65,7 @@ pub(crate) struct TlsFlags {
         value_delimiter = ','
     )]
     pub(crate) client_cert_allowed_cn: Vec<String>,
-    /// Names or addresses of which clients' certificates must have one; any without it
+    /// Accept only client certificates with one of these names or addresses; any without it
     #[arg(
         long,
         env = "BERTH_CLIENT_CERT_ALLOWED_HOSTNAME",
@@ -73,10 +73,10 @@ pub(crate) struct TlsFlags {
         value_delimiter = ','
     )]
     pub(crate) client_cert_allowed_hostname: Vec<String>,
-    /// Serve clients with a certificate that the store makes for itself, and keeps in its data directory
+    /// Serve clients with a self-signed certificate, which the data directory keeps
     #[arg(long, env = "BERTH_AUTO_TLS")]
     pub(crate) auto_tls: bool,
-    /// Certificate for the other members, PEM; it is shown to them when they are called, too
+    /// Certificate for connections from and to the other members, PEM
     #[arg(long, env = "BERTH_PEER_CERT_FILE", value_name = "FILE")]
     pub(crate) peer_cert_file: Option<PathBuf>,
     /// Private key of --peer-cert-file, PEM
@@ -94,7 +94,7 @@ pub(crate) struct TlsFlags {
     /// Revoked certificates of members: lists in PEM, or one in DER
     #[arg(long, env = "BERTH_PEER_CRL_FILE", value_name = "FILE")]
     pub(crate) peer_crl_file: Option<PathBuf>,
-    /// Common names of the members that are let in and called; all without it
+    /// Accept and call only members whose certificates have one of these common names; all without it
     #[arg(
         long,
         env = "BERTH_PEER_CERT_ALLOWED_CN",
@@ -102,7 +102,7 @@ pub(crate) struct TlsFlags {
         value_delimiter = ','
     )]
     pub(crate) peer_cert_allowed_cn: Vec<String>,
-    /// Names or addresses of which members' certificates must have one; any without it
+    /// Accept only certificates of members with one of these names or addresses; any without it
     #[arg(
         long,
         env = "BERTH_PEER_CERT_ALLOWED_HOSTNAME",
@@ -111,9 +111,13 @@ pub(crate) struct TlsFlags {
     )]
     pub(crate) peer_cert_allowed_hostname: Vec<String>,
     /// Let members call from addresses that their certificates do not name
-    #[arg(long, env = "BERTH_PEER_SKIP_CLIENT_SAN_VERIFICATION")]
+    #[arg(
+        long,
+        alias = "experimental-peer-skip-client-san-verification",
+        env = "BERTH_PEER_SKIP_CLIENT_SAN_VERIFICATION"
+    )]
     pub(crate) peer_skip_client_san_verification: bool,
-    /// Speak to the other members with certificates that each makes for itself: hidden from others, but nobody is known by them
+    /// Encrypt peer traffic with self-signed certificates; members are not authenticated
     #[arg(long, env = "BERTH_PEER_AUTO_TLS")]
     pub(crate) peer_auto_tls: bool,
     #[command(flatten)]
@@ -126,7 +130,7 @@ pub(crate) struct StoreTlsFlags {
     /// Authorities of the store's certificates, PEM; those of the system without it
     #[arg(long, env = "BERTH_STORE_CA_FILE", value_name = "FILE")]
     pub(crate) store_ca_file: Option<PathBuf>,
-    /// Certificate that is shown to the store, PEM
+    /// Client certificate for the store, PEM
     #[arg(long, env = "BERTH_STORE_CERT_FILE", value_name = "FILE")]
     pub(crate) store_cert_file: Option<PathBuf>,
     /// Private key of --store-cert-file, PEM

@@ -5,7 +5,7 @@ use berth_wire::docker::EventMessage;
 
 use super::Scene;
 use crate::args::{ComposeEventsArgs, Global, Output};
-use crate::containers::operations::event;
+use crate::docker::containers::operations::event;
 use crate::exit::Outcome;
 use crate::terminal::print_line;
 

@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use berth_compose::{Build, Project, PullPolicy, Service};
+use berth_compose::{Build, BuildSecret, OF_SERVICE, Project, PullPolicy, SecretText, Service};
 use berth_sdk::{EngineClient, PullOptions};
 use berth_wire::docker::ProgressMessage;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::args::{BuildArgs, ComposeBuildArgs, ComposePullArgs, MakingArgs};
-use crate::build::image;
+use crate::args::{
+    BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, Global, MakingArgs, PushArgs,
+};
+use crate::docker::build::{Given, image};
+use crate::docker::containers::now;
+use crate::docker::registry::{credentials_for, named};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
-use crate::registry::{credentials_for, named};
 use crate::terminal::{note, report};
 
 /// Images that are fetched at once; the engine has its own limit for their layers.
@@ -25,15 +30,50 @@ const WAITING: usize = 64;
 /// `build`.
 pub(super) async fn build(client: &EngineClient, project: &Project, args: &ComposeBuildArgs) -> Outcome {
     let wanted = project.with_needs(&args.services, true)?;
-    for service in wanted.iter().filter_map(|name| project.services.get(name)) {
-        if service.build.is_some() {
-            build_one(client, service, args).await?;
-        }
+    let wanted = wanted.iter().filter_map(|name| project.services.get(name));
+    for service in in_order(project, wanted) {
+        build_one(client, project, service, args).await?;
     }
     Ok(0)
 }
 
-async fn build_one(client: &EngineClient, service: &Service, more: &ComposeBuildArgs) -> Result<(), Failure> {
+/// Services that are built, each behind those whose images it takes from.
+fn in_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Service>) -> Vec<&'a Service> {
+    let sources = |service: &Service| -> Vec<&'a Service> {
+        let contexts = service.build.iter().flat_map(|build| build.contexts.values());
+        let others = contexts.filter_map(|text| project.services.get(text.strip_prefix(OF_SERVICE)?));
+        others.collect()
+    };
+    let mut left: Vec<&Service> = services.collect();
+    let mut at = 0;
+    while let Some(service) = left.get(at) {
+        for other in sources(service) {
+            if !left.iter().any(|known| known.name == other.name) {
+                left.push(other);
+            }
+        }
+        at += 1;
+    }
+    let mut ordered = Vec::new();
+    while !left.is_empty() {
+        let waits = |service: &&Service| {
+            let mut sources = sources(service).into_iter();
+            sources.any(|other| left.iter().any(|known| known.name == other.name))
+        };
+        // In a circle the first one fails, where an image is missing.
+        let next = left.iter().position(|service| !waits(service)).unwrap_or(0);
+        ordered.push(left.remove(next));
+    }
+    ordered.retain(|service| service.build.is_some());
+    ordered
+}
+
+async fn build_one(
+    client: &EngineClient,
+    project: &Project,
+    service: &Service,
+    more: &ComposeBuildArgs,
+) -> Result<(), Failure> {
     let Some(build) = &service.build else {
         return Ok(());
     };
@@ -41,11 +81,23 @@ async fn build_one(client: &EngineClient, service: &Service, more: &ComposeBuild
         note(&format!("Building {}", service.name));
     }
     let mut args = build_args(service, build);
+    let context = |(name, text): (&String, &String)| match text.strip_prefix(OF_SERVICE) {
+        Some(other) => {
+            let image = project.services.get(other).map_or(other, |other| &other.image);
+            format!("{name}=docker-image://{image}")
+        }
+        None => format!("{name}={text}"),
+    };
+    args.build_context = build.contexts.iter().map(context).collect();
     args.no_cache |= more.no_cache;
     args.pull |= more.pull;
     args.quiet = more.quiet;
     args.build_arg.extend(more.build_arg.iter().cloned());
-    let built = image(client, &args, build.inline.clone()).await;
+    let given = Given {
+        dockerfile: build.inline.clone(),
+        secrets: build.secrets.iter().filter_map(written).collect(),
+    };
+    let built = image(client, &args, given).await;
     built.map(drop).map_err(|failure| Failure {
         code: failure.code,
         error: failure
@@ -54,16 +106,21 @@ async fn build_one(client: &EngineClient, service: &Service, more: &ComposeBuild
     })
 }
 
+/// A secret whose text is known already.
+fn written(secret: &BuildSecret) -> Option<(String, String)> {
+    match &secret.text {
+        SecretText::Here(text) => Some((secret.id.clone(), text.clone())),
+        SecretText::File(_) => None,
+    }
+}
+
 /// The words of `berth build` that mean the same.
 fn build_args(service: &Service, build: &Build) -> BuildArgs {
-    let pair = |(name, value): (&String, &Option<String>)| match value {
-        Some(value) => format!("{name}={value}"),
-        None => name.clone(),
-    };
-    let secrets = build
-        .secrets
-        .iter()
-        .map(|secret| format!("id={},src={}", secret.id, secret.file));
+    let pair = |(name, value): (&String, &String)| format!("{name}={value}");
+    let secrets = build.secrets.iter().filter_map(|secret| match &secret.text {
+        SecretText::File(file) => Some(format!("id={},src={file}", secret.id)),
+        SecretText::Here(_) => None,
+    });
     BuildArgs {
         context: build.context.clone().into(),
         tag: std::iter::once(&service.image)
@@ -76,18 +133,17 @@ fn build_args(service: &Service, build: &Build) -> BuildArgs {
             .map(|file| Path::new(&build.context).join(file)),
         target: build.target.clone(),
         build_arg: build.arguments.iter().map(pair).collect(),
-        label: build
-            .labels
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect(),
+        label: build.labels.iter().map(pair).collect(),
         secret: secrets.collect(),
+        build_context: Vec::new(),
         network: build.network.clone(),
         add_host: build.hosts.clone(),
         no_cache: build.no_cache,
         pull: build.pull,
         cache_from: Vec::new(),
         platform: build.platform.clone().or_else(|| service.platform.clone()),
+        iidfile: None,
+        rm: None,
         quiet: false,
     }
 }
@@ -115,6 +171,7 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
 /// Has the images that containers need; `present` are the ids of those that are here. True if one is new.
 pub(super) async fn prepare(
     client: &EngineClient,
+    project: &Project,
     services: &[&Service],
     present: &BTreeMap<String, String>,
     args: &MakingArgs,
@@ -140,16 +197,67 @@ pub(super) async fn prepare(
             if wanted {
                 builds.push(*service);
             }
-        } else if policy == PullPolicy::Always || (policy != PullPolicy::Never && !is_here) {
+        } else if wants_pull(client, service, policy, is_here).await? {
             pulls.push(*service);
         }
     }
     let any = !pulls.is_empty() || !builds.is_empty();
     pull_all(client, pulls, args.quiet_pull).await?;
-    for service in builds {
-        build_one(client, service, &ComposeBuildArgs::default()).await?;
+    for service in in_order(project, builds.into_iter()) {
+        build_one(client, project, service, &ComposeBuildArgs::default()).await?;
     }
     Ok(any)
+}
+
+/// Whether an image that is not built here is fetched.
+async fn wants_pull(
+    client: &EngineClient,
+    service: &Service,
+    policy: PullPolicy,
+    is_here: bool,
+) -> Result<bool, Failure> {
+    Ok(match policy {
+        PullPolicy::Always => true,
+        PullPolicy::Never => false,
+        PullPolicy::Missing | PullPolicy::Build => !is_here,
+        PullPolicy::After(_) if !is_here => true,
+        PullPolicy::After(seconds) => {
+            let image = client.inspect_image(&service.image).await?;
+            let tagged = OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339);
+            let tagged = tagged.map_or(0, OffsetDateTime::unix_timestamp);
+            now().saturating_sub(tagged) > i64::try_from(seconds).unwrap_or(i64::MAX)
+        }
+    })
+}
+
+/// `push`: what is built and has a name in the file.
+pub(super) async fn push(global: &Global, project: &Project, args: &ComposePushArgs) -> Outcome {
+    let wanted = project.with_needs(&args.services, !args.include_deps)?;
+    for service in wanted.iter().filter_map(|name| project.services.get(name)) {
+        let Some(build) = &service.build else { continue };
+        if !project.names_image(service) {
+            report(&format!(
+                "warning: {}: its image has no name in the file, and is not sent",
+                service.name
+            ));
+            continue;
+        }
+        for image in std::iter::once(&service.image).chain(&build.tags) {
+            let one = PushArgs {
+                image: image.clone(),
+                all_tags: false,
+                quiet: args.quiet,
+            };
+            match crate::docker::registry::push(global, one).await {
+                Err(failure) if args.ignore_push_failures => {
+                    let why = failure.error.map(|error| format!("{error:#}"));
+                    report(&format!("{image}: {}", why.unwrap_or_default()));
+                }
+                pushed => drop(pushed?),
+            }
+        }
+    }
+    Ok(0)
 }
 
 async fn pull_all(client: &EngineClient, services: Vec<&Service>, quiet: bool) -> Result<(), Failure> {
@@ -195,7 +303,7 @@ async fn pull_one(
     shown: mpsc::Sender<ProgressMessage>,
 ) -> Result<(), Failure> {
     let options = PullOptions {
-        credentials: credentials_for(named(&image)?.registry())?,
+        credentials: credentials_for(named(&image)?.registry()),
         reference: image.clone(),
         platform,
         ..PullOptions::default()

@@ -7,12 +7,15 @@ use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 
 use super::Scene;
+use super::operations::name_of;
 use super::sessions::one_of;
-use crate::args::{ComposePortArgs, ComposePsArgs, ConfigArgs, Global, Output, ProjectsArgs};
-use crate::containers::now;
+use crate::args::{
+    ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, Global, Output, ProjectsArgs,
+};
+use crate::docker::containers::{now, width};
+use crate::docker::output::{self, Width};
 use crate::exit::{Failure, Outcome};
-use crate::format::Format;
-use crate::output::{self, Width};
+use crate::format::{Format, Row};
 use crate::terminal::{print, print_line};
 
 /// Columns of `ps`: what a template calls them, and their titles.
@@ -62,15 +65,33 @@ pub(super) fn config(global: &Global, project: &Project, args: &ConfigArgs) -> O
     Ok(0)
 }
 
+/// The states that are asked for; none where all are meant.
+fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
+    let mut states = args.status.clone();
+    if let Some(filter) = &args.filter {
+        let state = filter.strip_prefix("status=");
+        let state =
+            state.ok_or_else(|| Failure::usage(format!("--filter {filter:?}: it must be status=STATE")))?;
+        states.push(state.to_owned());
+    }
+    Ok(states)
+}
+
 /// `ps`.
 pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> Outcome {
     let found = scene.found().await?;
     scene.check(&args.services, &found)?;
+    let states = states(args)?;
     let is_meant = |container: &&ContainerSummary| {
         let running = ["running", "paused", "restarting"].contains(&container.state.as_str());
         let named =
             args.services.is_empty() || args.services.iter().any(|name| name == service_of(container));
-        named && (args.all || running)
+        let shown = if states.is_empty() {
+            args.all || running
+        } else {
+            states.contains(&container.state)
+        };
+        named && shown
     };
     let mut rows: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
     rows.sort_by_key(|row| (service_of(row), number_of(row)));
@@ -86,13 +107,25 @@ pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> 
         return Ok(0);
     }
     let now = now();
+    let width = width(args.no_trunc);
     let shown = |row: &&ContainerSummary| {
-        let mut columns = output::container_row(row, Width::Short, now);
-        columns.push(("Service", service_of(row).to_owned()));
+        let mut columns = output::container_row(row, width, now);
+        let (health, code) = health_and_code(&row.status);
+        columns.extend([
+            ("Name", name_of(row).to_owned()),
+            ("Project", scene.name.clone()),
+            ("Service", service_of(row).to_owned()),
+            ("Health", health.to_owned()),
+            ("ExitCode", code.to_string()),
+        ]);
         columns
     };
     match args.template.as_deref() {
-        Some("json") => print_line(&serde_json::to_string(&rows)?)?,
+        Some("json") => {
+            for row in &rows {
+                print_line(&document(row, shown(row)).to_string())?;
+            }
+        }
         None if global.output == Output::Json => print_line(&serde_json::to_string(&rows)?)?,
         Some(format) if format != "table" => {
             Format::new(format)?.print(&TITLES, rows.iter().map(shown).collect())?;
@@ -108,6 +141,86 @@ pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> 
             let titles = TITLES.map(|(_, title)| title);
             print(&output::columns(&titles, rows.iter().map(line)))?;
         }
+    }
+    Ok(0)
+}
+
+/// `(healthy)` and `Exited (1)` in the words about a container.
+fn health_and_code(status: &str) -> (&str, i64) {
+    let inside = status.split_once('(').and_then(|(_, rest)| rest.split_once(')'));
+    let inside = inside.map_or("", |(inside, _)| inside);
+    let health = inside.strip_prefix("health: ").unwrap_or(inside);
+    let is_health = ["healthy", "unhealthy", "starting"].contains(&health);
+    (
+        if is_health { health } else { "" },
+        inside.parse().unwrap_or_default(),
+    )
+}
+
+/// A container as docker-compose writes it in JSON, for programs that read it.
+fn document(row: &ContainerSummary, columns: Row) -> serde_json::Value {
+    let mut fields: serde_json::Map<String, serde_json::Value> = columns
+        .into_iter()
+        .map(|(name, text)| (name.to_owned(), text.into()))
+        .collect();
+    let publishers = row.ports.iter().map(|port| {
+        serde_json::json!({
+            "URL": port.ip,
+            "TargetPort": port.private_port,
+            "PublishedPort": port.public_port.unwrap_or_default(),
+            "Protocol": port.protocol,
+        })
+    });
+    fields.insert("ExitCode".to_owned(), health_and_code(&row.status).1.into());
+    fields.insert("Publishers".to_owned(), publishers.collect());
+    fields.into()
+}
+
+/// `images`.
+pub(super) async fn images(global: &Global, scene: &Scene, args: &ComposeImagesArgs) -> Outcome {
+    let found = scene.found().await?;
+    scene.check(&args.services, &found)?;
+    let is_meant = |row: &&ContainerSummary| {
+        args.services.is_empty() || args.services.iter().any(|name| name == service_of(row))
+    };
+    let mut rows: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+    rows.sort_by_key(|row| name_of(row).to_owned());
+    if args.quiet {
+        let ids: BTreeSet<&str> = rows
+            .iter()
+            .map(|row| row.image_id.trim_start_matches("sha256:"))
+            .collect();
+        print(&ids.into_iter().map(|id| format!("{id}\n")).collect::<String>())?;
+        return Ok(0);
+    }
+    let (mut lines, mut documents) = (Vec::new(), Vec::new());
+    for row in rows {
+        let image = scene.client.inspect_image(&row.image_id).await?;
+        let name = berth_engine::with_tag(&row.image);
+        let (repository, tag) = name.rsplit_once(':').unwrap_or((&name, "latest"));
+        let platform = format!("{}/{}", image.os, image.architecture);
+        documents.push(serde_json::json!({
+            "ID": image.id,
+            "ContainerName": name_of(row),
+            "Repository": repository,
+            "Tag": tag,
+            "Platform": platform,
+            "Size": image.size,
+        }));
+        lines.push(vec![
+            name_of(row).to_owned(),
+            repository.to_owned(),
+            tag.to_owned(),
+            platform,
+            output::id(&image.id, Width::Short),
+            output::size(image.size),
+        ]);
+    }
+    if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json) {
+        print_line(&serde_json::Value::Array(documents).to_string())?;
+    } else {
+        let titles = ["CONTAINER", "REPOSITORY", "TAG", "PLATFORM", "IMAGE ID", "SIZE"];
+        print(&output::columns(&titles, lines.into_iter()))?;
     }
     Ok(0)
 }

@@ -11,8 +11,9 @@ use tokio::task::JoinSet;
 
 use super::Scene;
 use crate::args::ComposeLogsArgs;
-use crate::containers::operations::{tail, time};
+use crate::docker::containers::operations::{tail, time};
 use crate::exit::{Failure, Outcome};
+use crate::progress::Look;
 use crate::terminal::{note, print};
 
 /// Lines that wait to be shown; whoever reads them waits then.
@@ -106,7 +107,9 @@ fn speakers(client: &EngineClient, found: &Found, services: &[String], prefix: b
         .map(|container| name(container).len())
         .max()
         .unwrap_or_default();
-    let coloured = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let coloured = std::io::stdout().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none()
+        && Look::chosen() == Look::Usual;
     let speaker = |(at, container): (usize, &&ContainerSummary)| {
         let name = format!("{:width$}  | ", name(container));
         let prefix = match (prefix, coloured) {
@@ -203,7 +206,7 @@ impl Speaker {
                 return Ok(());
             }
             let moment = time("--since", Some(&state.finished_at)).ok().flatten();
-            since = moment.unwrap_or_else(|| crate::containers::now().to_string());
+            since = moment.unwrap_or_else(|| crate::docker::containers::now().to_string());
             if state.restarting {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }

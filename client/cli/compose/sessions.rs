@@ -10,7 +10,7 @@ use berth_wire::docker::{ContainerSummary, DetachKeys};
 use super::calls::Carrier;
 use super::{Scene, found, image_ids, images, up};
 use crate::args::{ComposeExecArgs, ComposeRunArgs, ExecArgs, Global, MakingArgs, RunArgs};
-use crate::containers::{join, run as plain};
+use crate::docker::containers::{join, run as plain};
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::print_line;
 
@@ -62,9 +62,14 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         ..MakingArgs::default()
     };
     let carrier = Carrier::new(client);
-    let needs: Vec<String> = service.depends_on.keys().cloned().collect();
+    // An optional one may belong to a profile that is not asked for.
+    let needs = service.depends_on.keys();
+    let needs: Vec<String> = needs
+        .filter(|name| project.services.contains_key(*name))
+        .cloned()
+        .collect();
     let mut there = found(client, &project.name, Some(project)).await?;
-    if images::prepare(client, &[service], &there.images, &making).await? {
+    if images::prepare(client, project, &[service], &there.images, &making).await? {
         there.images = image_ids(client, Some(project)).await?;
     }
     if !args.no_deps && !needs.is_empty() {

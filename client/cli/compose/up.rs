@@ -9,8 +9,8 @@ use berth_sdk::EngineClient;
 use super::calls::Carrier;
 use super::logs::{Ended, Follow, Style};
 use super::{found, image_ids, images};
-use crate::args::{CreateArgs, MakingArgs, UpArgs};
-use crate::containers::now;
+use crate::args::{CreateArgs, MakingArgs, ScaleArgs, UpArgs};
+use crate::docker::containers::now;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{StopSignals, note};
 
@@ -22,6 +22,12 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
         wait: args.wait,
         ..options(&args.services, &args.making)?
     };
+    if project.services.is_empty() {
+        return Err(Failure::usage(
+            "no service is wanted: there is none in the files, or only of profiles that are not asked for"
+                .to_owned(),
+        ));
+    }
     if let Some(name) = &args.exit_code_from {
         project.check_names(std::slice::from_ref(name))?;
     }
@@ -51,12 +57,41 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
     Ok(0)
 }
 
-fn options(services: &[String], args: &MakingArgs) -> Result<UpOptions, Failure> {
+/// `scale`.
+pub(super) async fn scale(
+    client: &EngineClient,
+    project: &Project,
+    named: Vec<String>,
+    args: &ScaleArgs,
+) -> Outcome {
+    let options = UpOptions {
+        services: named,
+        no_deps: args.no_deps,
+        scale: numbers(&args.services)?,
+        ..UpOptions::default()
+    };
+    make(
+        &Carrier::new(client),
+        client,
+        project,
+        &options,
+        &MakingArgs::default(),
+    )
+    .await?;
+    Ok(0)
+}
+
+/// `SERVICE=NUMBER` for each.
+fn numbers(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
     let pair = |text: &String| {
         let pair = text.split_once('=');
         let pair = pair.and_then(|(name, number)| Some((name.to_owned(), number.parse().ok()?)));
-        pair.ok_or_else(|| Failure::usage(format!("--scale {text:?}: it must be SERVICE=NUMBER")))
+        pair.ok_or_else(|| Failure::usage(format!("{text:?}: it must be SERVICE=NUMBER")))
     };
+    texts.iter().map(pair).collect()
+}
+
+fn options(services: &[String], args: &MakingArgs) -> Result<UpOptions, Failure> {
     Ok(UpOptions {
         services: services.to_vec(),
         recreate: match (args.force_recreate, args.no_recreate) {
@@ -66,11 +101,7 @@ fn options(services: &[String], args: &MakingArgs) -> Result<UpOptions, Failure>
         },
         with_needs: args.always_recreate_deps,
         new_volumes: args.renew_anon_volumes,
-        scale: args
-            .scale
-            .iter()
-            .map(pair)
-            .collect::<Result<BTreeMap<_, _>, Failure>>()?,
+        scale: numbers(&args.scale)?,
         remove_orphans: args.remove_orphans,
         ..UpOptions::default()
     })
@@ -90,7 +121,7 @@ pub(super) async fn make(
         .iter()
         .filter_map(|name| project.services.get(name))
         .collect();
-    if images::prepare(client, &services, &found.images, args).await? {
+    if images::prepare(client, project, &services, &found.images, args).await? {
         found.images = image_ids(client, Some(project)).await?;
     }
     carrier.carry_out(project.up(&found, options)?).await

@@ -1,7 +1,8 @@
 //! The process that outlives the demo and takes away what is left of it.
 //!
-//! It makes the demo's directory, so that nothing is there before somebody can remove it. Its standard input tells it the process ids of store and engine, and at last `clean` if the engine has taken its
-//! things away itself. The input ends when the demo does, however it ends.
+//! It makes the demo's directory, so that nothing is there before somebody can remove it. Its standard input tells it the process
+//! ids of store and engine, and at last `clean` if the engine has taken its things away itself. The input ends when the demo
+//! does, however it ends.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,7 +19,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 
 use super::world::{LOOK, Names};
-use crate::config;
+use crate::daemon::config;
 use crate::terminal::report;
 
 /// The hidden command.

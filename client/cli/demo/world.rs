@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::janitor::{JANITOR, READY};
-use crate::config;
+use crate::daemon::config;
 
 /// Longest time from the start of a server to its ready line: the first start of an engine makes the built-in image.
 const LONGEST_START: Duration = Duration::from_secs(30);
@@ -181,8 +181,7 @@ impl World {
             .args(["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"])
             .args(["--listen-dns", ""])
             .arg("--until-stdin-ends");
-        own_settings(&mut command);
-        let mut server = self.spawn(command, "store")?;
+        let mut server = self.spawn(&command, "store")?;
         let ready = self.ready(&mut server, "store", "client=", 0).await;
         self.store = Some(server);
         self.store_address = ready?.split(',').next().unwrap_or_default().to_owned();
@@ -197,19 +196,33 @@ impl World {
             .args(["--ttl", &self.ttl.to_string()]);
         let from = fs::metadata(self.log("engine")).map_or(0, |log| log.len());
         self.dirty = true;
-        let mut server = self.spawn(command, "engine")?;
+        let mut server = self.spawn(&command, "engine")?;
         let ready = self.ready(&mut server, "engine", "socket=", from).await;
         self.engine = Some(server);
         ready.map(drop)
     }
 
-    fn spawn(&mut self, mut command: Command, name: &str) -> anyhow::Result<Server> {
+    /// Starts a server that does nothing before the janitor knows its process id. One that the janitor does not wait for
+    /// would make its directory again after the janitor has removed it.
+    fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<Server> {
         let log = File::options().create(true).append(true).open(self.log(name))?;
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
-        let mut process = command.spawn().with_context(|| format!("starting the {name}"))?;
-        let stdin = process.stdin.take();
+        let mut waiting = Command::new("/bin/sh");
+        waiting
+            .args(["-c", r#"read -r line && exec "$@""#, "sh"])
+            .arg(command.get_program())
+            .args(command.get_args())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(log);
+        own_settings(&mut waiting);
+        let mut process = waiting.spawn().with_context(|| format!("starting the {name}"))?;
+        let mut stdin = process.stdin.take().context("the server has no input")?;
         self.send_to_janitor(&format!("{name} {}", process.id()))?;
-        Ok(Server { process, stdin })
+        stdin.write_all(b"begin\n")?;
+        Ok(Server {
+            process,
+            stdin: Some(stdin),
+        })
     }
 
     /// Waits for the ready line in the log after its first `from` bytes and returns the word after `field`.

@@ -1,5 +1,6 @@
 //! `.env` and the files of `env_file`: `NAME=VALUE` lines, with quotes and variables.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::{Place, Result};
@@ -8,34 +9,37 @@ use crate::interpolate::{Notes, Unusable, Variables, substitute};
 /// A variable; without a value it is taken from around.
 pub(crate) type Variable = (String, Option<String>);
 
+/// Letters of an octal number after `\0`.
+const OCTAL: usize = 3;
+
 struct Lines<'a> {
     file: &'a Arc<str>,
     rest: &'a str,
     line: usize,
     variables: Variables<'a>,
     notes: &'a Notes,
-    found: Vec<Variable>,
+    found: &'a mut BTreeMap<String, String>,
 }
 
-/// Reads a file. Values may have variables, those of lines above among them.
+/// Reads a file into `found`. Values may have `variables`, and where those say nothing what was found before them; a name alone
+/// has the value of the variable, if there is one.
 pub(crate) fn parse(
     file: &Arc<str>,
     text: &str,
     variables: Variables<'_>,
+    found: &mut BTreeMap<String, String>,
     notes: &Notes,
-) -> Result<Vec<Variable>> {
+) -> Result<()> {
     let mut lines = Lines {
         file,
         rest: text.trim_start_matches('\u{feff}'),
         line: 1,
         variables,
         notes,
-        found: Vec::new(),
+        found,
     };
-    while !lines.rest.is_empty() {
-        lines.next()?;
-    }
-    Ok(lines.found)
+    while lines.next()? {}
+    Ok(())
 }
 
 /// Reads a file whose values are taken as they stand (`format: raw`, and `--env-file` of `run`).
@@ -68,81 +72,86 @@ impl Lines<'_> {
         self.skip(self.rest.find('\n').map_or(self.rest.len(), |end| end + 1));
     }
 
-    fn next(&mut self) -> Result<()> {
-        let line = self.rest.lines().next().unwrap_or_default();
-        let text = line.trim_start();
-        if text.is_empty() || text.starts_with('#') {
-            self.skip_line();
-            return Ok(());
+    /// Reads one variable, or goes behind a remark; false at the end.
+    fn next(&mut self) -> Result<bool> {
+        self.skip(self.rest.len() - self.rest.trim_start().len());
+        if self.rest.is_empty() {
+            return Ok(false);
         }
-        let text = text.strip_prefix("export ").map_or(text, str::trim_start);
+        if self.rest.starts_with('#') {
+            self.skip_line();
+            return Ok(true);
+        }
+        let line = self.rest.lines().next().unwrap_or_default();
+        let text = match line.strip_prefix("export") {
+            Some(rest) if rest.starts_with(char::is_whitespace) => rest.trim_start(),
+            Some(_) | None => line,
+        };
         let end = text.find(['=', ':']).unwrap_or(text.len());
-        let name = text[..end].trim_end();
+        let name = text[..end].trim_end().to_owned();
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(self.place().wrong(format!("{line:?}: NAME=VALUE belongs there")));
         }
-        let name = name.to_owned();
         if end == text.len() {
             self.skip_line();
-            self.found.push((name, None));
-            return Ok(());
+            if let Some(value) = (self.variables)(&name) {
+                self.found.insert(name, value);
+            }
+            return Ok(true);
         }
         self.skip(line.len() - text.len() + end + 1);
-        let blanks = self.rest.len() - self.rest.trim_start_matches([' ', '\t']).len();
-        self.skip(blanks);
+        self.skip(self.rest.len() - self.rest.trim_start_matches([' ', '\t', '\r']).len());
         let value = match self.rest.chars().next() {
             Some(quote @ ('\'' | '"')) => self.quoted(&name, quote)?,
             Some(_) | None => self.bare(&name)?,
         };
-        self.found.push((name, Some(value)));
-        Ok(())
+        self.found.insert(name, value);
+        Ok(true)
     }
 
-    /// A value up to the end of the line or a remark.
+    /// A value up to the end of the line or a remark, which has a blank before it.
     fn bare(&mut self, name: &str) -> Result<String> {
         let line = self.rest.lines().next().unwrap_or_default();
-        let remark = if line.starts_with('#') {
-            Some(0)
-        } else {
-            [" #", "\t#"].iter().filter_map(|mark| line.find(mark)).min()
-        };
-        let value = line[..remark.unwrap_or(line.len())].trim_end();
+        let value = line.split(" #").next().unwrap_or_default().trim_end();
         let value = self.put(name, value)?;
         self.skip_line();
         Ok(value)
     }
 
-    /// A value in quotes, which may have several lines. Between single ones nothing has a meaning.
+    /// A value in quotes, which may have several lines. Between single ones nothing has a meaning but `\'`.
     fn quoted(&mut self, name: &str, quote: char) -> Result<String> {
         let inner = &self.rest[1..];
-        let mut escaped = false;
-        let end = inner.char_indices().find(|(_, letter)| {
-            let ends = *letter == quote && !escaped;
-            escaped = quote == '"' && *letter == '\\' && !escaped;
-            ends
-        });
-        let Some((end, _)) = end else {
+        let (mut text, mut escaped, mut end) = (String::new(), false, None);
+        for (at, letter) in inner.char_indices() {
+            if letter == quote && !escaped {
+                end = Some(at);
+                break;
+            }
+            if letter == '\\' && !escaped {
+                escaped = true;
+                continue;
+            }
+            if escaped && letter != quote {
+                text.push('\\');
+            }
+            escaped = false;
+            text.push(letter);
+        }
+        let Some(end) = end else {
             return Err(self.place().wrong(format!("{name}: a quote is not closed")));
         };
-        let text = inner[..end].replace("\r\n", "\n");
         let value = if quote == '"' {
-            unescape(&self.put(name, &text)?)
+            self.put(name, &unescape(&text))?
         } else {
             text
         };
         self.skip(end + 2);
-        self.skip_line();
         Ok(value)
     }
 
     fn put(&self, name: &str, text: &str) -> Result<String> {
         let place = self.place();
-        let known = |wanted: &str| {
-            (self.variables)(wanted).or_else(|| {
-                let mut found = self.found.iter().rev();
-                found.find(|(name, _)| name == wanted)?.1.clone()
-            })
-        };
+        let known = |wanted: &str| (self.variables)(wanted).or_else(|| self.found.get(wanted).cloned());
         let missing = |missing: &str| {
             let what = format!("the variable {missing} is not set: it is taken as empty");
             self.notes.add(&place, &what);
@@ -156,23 +165,50 @@ impl Lines<'_> {
     }
 }
 
+/// What `\n`, `\0101` and the like mean; `\$` becomes `$$`, for variables come later.
 fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        if letter != '\\' {
-            out.push(letter);
-            continue;
-        }
-        match letters.next() {
-            Some('n') => out.push('\n'),
-            Some('r') => out.push('\r'),
-            Some('t') => out.push('\t'),
-            Some(same @ ('"' | '\\' | '$')) => out.push(same),
-            Some(other) => out.extend(['\\', other]),
-            None => out.push('\\'),
-        }
+    let mut rest = text;
+    while let Some(at) = rest.find('\\') {
+        out.push_str(&rest[..at]);
+        rest = &rest[at + 1..];
+        let Some(letter) = rest.chars().next() else {
+            out.push('\\');
+            break;
+        };
+        let meant = match letter {
+            'a' => "\u{7}",
+            'b' => "\u{8}",
+            'f' => "\u{c}",
+            'n' => "\n",
+            'r' => "\r",
+            't' => "\t",
+            'v' => "\u{b}",
+            '"' => "\"",
+            '\\' => "\\",
+            '$' => "$$",
+            '0' => {
+                let digits = rest
+                    .get(1..=OCTAL)
+                    .and_then(|digits| u8::from_str_radix(digits, 8).ok());
+                if let Some(code) = digits {
+                    out.push(char::from(code));
+                    rest = &rest[1 + OCTAL..];
+                } else {
+                    out.push('\\');
+                    rest = &rest[1..];
+                }
+                continue;
+            }
+            _ => {
+                out.push('\\');
+                continue;
+            }
+        };
+        out.push_str(meant);
+        rest = &rest[letter.len_utf8()..];
     }
+    out.push_str(rest);
     out
 }
 
@@ -182,35 +218,39 @@ mod tests {
 
     fn read(text: &str) -> String {
         let variables = |name: &str| (name == "OUT").then(|| "o".to_owned());
-        match parse(&Arc::from("f"), text, &variables, &Notes::default()) {
-            Err(error) => error.to_string(),
-            Ok(found) => {
-                let pair = |(name, value): &Variable| match value {
-                    Some(value) => format!("{name}={value:?}"),
-                    None => name.clone(),
-                };
-                found.iter().map(pair).collect::<Vec<_>>().join(" ")
-            }
+        let mut found = BTreeMap::from([("BEFORE".to_owned(), "b".to_owned())]);
+        if let Err(error) = parse(&Arc::from("f"), text, &variables, &mut found, &Notes::default()) {
+            return error.to_string();
         }
+        found.remove("BEFORE");
+        let pairs = found.iter().map(|(name, value)| format!("{name}={value}"));
+        pairs.collect::<Vec<_>>().join("|")
     }
 
+    /// Docker's own reader makes the same of each.
     #[test]
     fn lines_in_all_forms() {
         for (text, wanted) in [
             ("", ""),
-            ("A=1\n# no\n\n B = 2 \n", "A=\"1\" B=\"2\""),
-            ("\u{feff}A=1\r\nB=2\r\n", "A=\"1\" B=\"2\""),
-            ("export A=1\nB", "A=\"1\" B"),
-            ("A=x # why\nB=x#y\nC=#x\nD=", "A=\"x\" B=\"x#y\" C=\"\" D=\"\""),
+            ("A=1\n# no\n\n B = 2 \n", "A=1|B=2"),
+            ("\u{feff}A=1\r\nB=2\r\n", "A=1|B=2"),
+            ("export A=1\nexported=2\nOUT\nNONE", "A=1|OUT=o|exported=2"),
+            ("A=x # why\nB=x#y\nC=#ff8800\nD=", "A=x|B=x#y|C=#ff8800|D="),
+            ("A=x\t# y\nB= # z", "A=x\t# y|B=# z"),
             (
                 "A='x $B # y'\nB=\"a\\nb\\\"\" # z\nC=3",
-                "A=\"x $B # y\" B=\"a\\nb\\\"\" C=\"3\"",
+                "A=x $B # y|B=a\nb\"|C=3",
             ),
-            ("A=\"x\ny\"\nB=${A}", "A=\"x\\ny\" B=\"x\\ny\""),
-            ("A=1\nB=$A$OUT${NO:-d}", "A=\"1\" B=\"1od\""),
-            ("A: 1", "A=\"1\""),
-            ("URL=http://h:80/?a=b", "URL=\"http://h:80/?a=b\""),
-            ("P=pa$$w0rd\nQ=a$1", "P=\"pa$w0rd\" Q=\"a$1\""),
+            ("A='Let\\'s go'\nB='a\\\\b\\n'", "A=Let's go|B=a\\\\b\\n"),
+            ("A=\"a\\$b\"\nB=\"a$$b\"\nC=\"a\\\\\"", "A=a$b|B=a$b|C=a\\"),
+            ("A=\"t\\tt \\0101 \\012 \\x41 \\c\"", "A=t\tt A \\12 \\x41 \\c"),
+            ("A=\"a\" B='b' C=c\n", "A=a|B=b|C=c"),
+            ("A=\"x\ny\"\nB=${A}", "A=x\ny|B=x\ny"),
+            ("A=1\nB=$A$OUT${NO:-d}$BEFORE", "A=1|B=1odb"),
+            ("A: 1\nb.c-d[0]=2", "A=1|b.c-d[0]=2"),
+            ("URL=http://h:80/?a=b#c", "URL=http://h:80/?a=b#c"),
+            ("J={\"a\": \"b c\"}\nK=a'b'c\\", "J={\"a\": \"b c\"}|K=a'b'c\\"),
+            ("P=pa$$w0rd\nQ=a$1 100%\nR=a\\n", "P=pa$w0rd|Q=a$1 100%|R=a\\n"),
             ("A=1\nx y=2", "f line 2: \"x y=2\": NAME=VALUE belongs there"),
             ("A=1\n\n=2", "f line 3: \"=2\": NAME=VALUE belongs there"),
             ("A='1", "f line 1: A: a quote is not closed"),

@@ -104,12 +104,13 @@ impl<'a> Fields<'a> {
         fields.map.into_iter().map(each).collect()
     }
 
+    /// A text; an empty one, such as a variable that is not set, is none.
     pub(crate) fn text(&mut self, key: &str) -> Result<Option<String>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
         };
         match node.value {
-            Value::Text { text, .. } => Ok(Some(text)),
+            Value::Text { text, .. } => Ok(Some(text).filter(|text| !text.is_empty())),
             Value::Null | Value::List(_) | Value::Map(_) => {
                 Err(self.wrong(&node, key, "a text belongs there"))
             }
@@ -143,6 +144,19 @@ impl<'a> Fields<'a> {
     pub(crate) fn number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>> {
         self.parsed(key, |text| {
             text.trim().parse().map_err(|_| "a whole number belongs there")
+        })
+    }
+
+    /// Permission bits: octal with quotes or a zero in front, such as `0440`, and else the number that stands there.
+    pub(crate) fn bits(&mut self, key: &str) -> Result<Option<u32>> {
+        let is_plain = |node: &Node| matches!(node.value, Value::Text { plain: true, .. });
+        let plain = self.map.get(key).is_some_and(is_plain);
+        self.parsed(key, |text| {
+            let base = if plain && !text.starts_with('0') { 10 } else { 8 };
+            let digits = text.strip_prefix("0o").unwrap_or(text);
+            let bits = u32::from_str_radix(digits, base).ok();
+            bits.filter(|bits| *bits <= 0o7777)
+                .ok_or("it must be permission bits, such as 0440")
         })
     }
 

@@ -43,7 +43,19 @@ pub(crate) fn form(root: Node) -> Result<Formed> {
     let is_service = |name: &str, node: &Node| {
         !TOP.contains(&name) && !name.starts_with("x-") && SIGNS.iter().any(|sign| node.get(sign).is_some())
     };
+    let holds_services = |name: &str, node: &Node| {
+        let below = node.as_map().into_iter().flatten();
+        !TOP.contains(&name)
+            && !name.starts_with("x-")
+            && below.into_iter().any(|(_, node)| is_service("", node))
+    };
     let services = if top.contains_key("services") {
+        // One step too far left it would be no service at all.
+        if let Some((name, node)) = top.iter().find(|(name, node)| is_service(name, node)) {
+            return Err(node.wrong(format!(
+                "{name}: it looks like a service, which belongs below services: with blanks before its name"
+            )));
+        }
         return Ok(Formed {
             top,
             early: BTreeSet::new(),
@@ -58,6 +70,8 @@ pub(crate) fn form(root: Node) -> Result<Formed> {
             .collect();
         let services = names.into_iter().filter_map(|name| top.remove_entry(&name));
         Node::map(&place, services.collect())
+    } else if let Some((name, node)) = top.iter().find(|(name, node)| holds_services(name, node)) {
+        return Err(node.wrong(format!("{name}: it holds services, and must be called services")));
     } else {
         return Ok(Formed {
             top,

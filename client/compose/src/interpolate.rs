@@ -60,8 +60,10 @@ pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, notes:
     };
     match &mut node.value {
         Value::Null => Ok(()),
-        Value::Text { text, .. } => {
+        Value::Text { text, plain } => {
             if text.contains('$') {
+                // Whatever comes of it is a text, also where it looks like a number.
+                *plain = false;
                 *text = substitute(text, variables, &|name| {
                     let what = format!("the variable {name} is not set: it is taken as empty");
                     notes.add(place, &what);
@@ -104,19 +106,21 @@ fn name_length(text: &str) -> usize {
     text.find(|letter| !is_more(letter)).unwrap_or(text.len())
 }
 
-/// Where the brace is that closes one before the text.
+/// Where the brace is that closes one before the text. Braces in between have their own, unless there are too few.
 fn closing(text: &str) -> Option<usize> {
-    let mut open = 0_usize;
-    let mut letters = text.char_indices().peekable();
-    while let Some((at, letter)) = letters.next() {
-        match letter {
-            '$' if letters.next_if(|(_, next)| *next == '{').is_some() => open += 1,
-            '}' if open == 0 => return Some(at),
-            '}' => open -= 1,
-            _ => {}
+    let balanced = |opens: &dyn Fn(usize) -> bool| {
+        let mut open = 0_usize;
+        for (at, letter) in text.char_indices() {
+            match letter {
+                '{' if opens(at) => open += 1,
+                '}' if open == 0 => return Some(at),
+                '}' => open -= 1,
+                _ => {}
+            }
         }
-    }
-    None
+        None
+    };
+    balanced(&|_| true).or_else(|| balanced(&|at| text[..at].ends_with('$')))
 }
 
 impl Reader<'_> {
@@ -142,9 +146,9 @@ impl Reader<'_> {
             } else {
                 let length = name_length(rest);
                 if length == 0 {
-                    return Err(Unusable::Written(format!(
-                        "{text:?}: no variable follows a $; a $ that is meant so is written $$"
-                    )));
+                    // The end of a pattern, a price, or a command of a shell.
+                    out.push('$');
+                    continue;
                 }
                 out.push_str(&self.plain(&rest[..length]));
                 rest = &rest[length..];
@@ -236,6 +240,9 @@ mod tests {
             ("${NO:-${A}}", "a"),
             ("${NO:-${NO2:-x$A}}/y", "xa/y"),
             ("${NO:-http://h:80/{x}}", "http://h:80/{x}"),
+            ("${A:-{x}} ${NO:-{\"k\": 1}}", "a {\"k\": 1}"),
+            ("${NO:-{x}!", "{x!"),
+            ("100$ or $1, $(date) $'x' ^a.*$", "100$ or $1, $(date) $'x' ^a.*$"),
             ("${A:+r}", "r"),
             ("${A+r$A}", "ra"),
             ("${NO:+r}", ""),
@@ -251,10 +258,6 @@ mod tests {
             (
                 "${A/x/y}",
                 "error: ${A/x/y}: after the name comes one of :- - :? ? :+ +",
-            ),
-            (
-                "cost $1",
-                "error: \"cost $1\": no variable follows a $; a $ that is meant so is written $$",
             ),
         ] {
             assert_eq!(put(text), wanted, "{text}");

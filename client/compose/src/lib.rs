@@ -15,6 +15,7 @@ mod merge;
 mod mounts;
 pub mod names;
 mod normal;
+mod numbers;
 mod paths;
 mod plan;
 mod project;
@@ -32,5 +33,7 @@ pub use plan::{
     service_of,
 };
 pub use project::{Network, Project, Volume};
-pub use service::{Build, BuildSecret, Condition, Need, PullPolicy, Service, split_words};
+pub use service::{
+    Build, BuildSecret, Condition, Need, OF_SERVICE, PullPolicy, SecretText, Service, split_words,
+};
 pub use yaml::LONGEST_FILE;

@@ -11,14 +11,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::error::{ComposeError, Place, Result};
+use crate::fields::truth;
 use crate::forms::{self, Formed};
 use crate::interpolate::{self, Notes};
 use crate::merge;
+use crate::names;
 use crate::normal;
+use crate::numbers;
 use crate::paths::{Base, plain};
-use crate::tree::{Map, Node, Value};
+use crate::tree::{Change, Map, Node, Value};
 use crate::yaml;
-pub(crate) use variables::Known;
+pub(crate) use variables::FileVariables;
 
 /// What a project is made of, and how its files are found.
 #[derive(Debug, Clone, Default)]
@@ -37,6 +40,8 @@ pub struct Asked {
     pub profiles: Vec<String>,
     /// Services that are named: their profiles count, too.
     pub services: Vec<String>,
+    /// Names of containers and images are those of docker-compose in Python, with `_`.
+    pub compatibility: bool,
 }
 
 /// The files and variables of the person who asks.
@@ -51,20 +56,22 @@ pub trait Around {
     fn read(&self, path: &Path) -> io::Result<String>;
 }
 
-/// Names of files, the first that is there counts; each may have one that is laid over it.
-const NAMES: [(&str, &[&str]); 6] = [
-    ("compose.yaml", &["compose.override.yaml", "compose.override.yml"]),
-    ("compose.yml", &["compose.override.yml", "compose.override.yaml"]),
-    (
-        "docker-compose.yml",
-        &["docker-compose.override.yml", "docker-compose.override.yaml"],
-    ),
-    (
-        "docker-compose.yaml",
-        &["docker-compose.override.yaml", "docker-compose.override.yml"],
-    ),
-    ("fig.yml", &[]),
-    ("group.yml", &[]),
+/// Names of files; the first that is there counts.
+const NAMES: [&str; 6] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+    "fig.yml",
+    "group.yml",
+];
+
+/// Names of files that are laid over it, whatever its own name is; the first that is there counts.
+const OVERRIDES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
 ];
 
 /// The files of a project as one tree.
@@ -75,7 +82,8 @@ pub(crate) struct Loaded {
     pub(crate) directory: PathBuf,
     pub(crate) files: Vec<PathBuf>,
     pub(crate) profiles: Vec<String>,
-    pub(crate) known: Known,
+    pub(crate) known: FileVariables,
+    pub(crate) separator: char,
 }
 
 /// Reads all files. The texts of files are kept: a file that many services extend is read once.
@@ -119,10 +127,16 @@ impl<'a> Loader<'a> {
         let first = given.first().filter(|path| path.as_os_str() != "-");
         let folder = first.and_then(|path| path.parent()).unwrap_or(&asked.current);
         let folder = asked.directory.as_ref().map_or(folder.to_owned(), from);
-        let env_files: Vec<PathBuf> = asked.env_files.iter().map(from).collect();
-        let mut known = self.variables(&folder, &env_files)?;
+        let env_files: Vec<PathBuf> = match asked.env_files.as_slice() {
+            [] => self.env_files(&asked.current),
+            files => files.iter().map(from).collect(),
+        };
+        let mut known = self.variables(&folder, &env_files, &FileVariables::default())?;
         let files = match given {
-            given if given.is_empty() => self.find(&asked.current, &known)?,
+            given if given.is_empty() => {
+                let start = asked.directory.as_ref().map_or(&asked.current, |_| &folder);
+                self.find(&asked.current, start, &known)?
+            }
             given => given,
         };
         let found = files
@@ -131,53 +145,61 @@ impl<'a> Loader<'a> {
             .filter(|_| asked.files.is_empty());
         let directory = match (&asked.directory, found) {
             (None, Some(found)) if found != folder => {
-                known = self.variables(found, &env_files)?;
+                known = self.variables(found, &env_files, &known)?;
                 found.to_owned()
             }
             _ => folder,
         };
         let mut trees = Vec::new();
         for file in &files {
-            trees.push(self.parse(file)?);
+            trees.extend(self.parse(file)?);
         }
         let name = self.name(asked, &trees, &directory, &known)?;
         known.set("COMPOSE_PROJECT_NAME", &name);
         let top = self.join(trees, &directory, &known, &mut Vec::new())?;
-        let profiles = known.get(self.around, "COMPOSE_PROFILES").unwrap_or_default();
-        let profiles = profiles.split(',').map(str::trim).filter(|name| !name.is_empty());
-        let profiles = profiles
-            .map(ToOwned::to_owned)
-            .chain(asked.profiles.iter().cloned());
+        let usual = known.get(self.around, "COMPOSE_PROFILES").unwrap_or_default();
+        let usual = usual.split(',').map(str::trim).filter(|name| !name.is_empty());
+        let profiles = match asked.profiles.as_slice() {
+            [] => usual.map(ToOwned::to_owned).collect(),
+            profiles => profiles.to_vec(),
+        };
+        let early = known.get(self.around, "COMPOSE_COMPATIBILITY");
+        let early = early.is_some_and(|text| text == "1" || truth(&text) == Some(true));
         Ok(Loaded {
+            separator: if early || asked.compatibility {
+                names::EARLY_SEPARATOR
+            } else {
+                names::SEPARATOR
+            },
             top: self.with_bridges(top),
             name,
             directory,
-            profiles: profiles.collect(),
+            profiles,
             files,
             known,
         })
     }
 
-    /// The files that nobody named: those of `COMPOSE_FILE`, or the usual ones here or above.
-    fn find(&self, current: &Path, known: &Known) -> Result<Vec<PathBuf>> {
+    /// The files that nobody named: those of `COMPOSE_FILE`, or the usual ones in the folder `start` or above.
+    fn find(&self, current: &Path, start: &Path, known: &FileVariables) -> Result<Vec<PathBuf>> {
         let variable = |name: &str| known.get(self.around, name).filter(|text| !text.is_empty());
         if let Some(files) = variable("COMPOSE_FILE") {
             let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
             let files = files.split(separator.as_str()).filter(|file| !file.is_empty());
             return Ok(files.map(|file| plain(&current.join(file))).collect());
         }
-        for folder in current.ancestors() {
-            for (name, overrides) in NAMES {
-                if self.is_there(&folder.join(name)) {
-                    let mut overrides = overrides.iter().map(|name| folder.join(name));
-                    let over = overrides.find(|path| self.is_there(path));
-                    return Ok(std::iter::once(folder.join(name)).chain(over).collect());
-                }
+        for folder in start.ancestors() {
+            let first = |names: &[&str]| {
+                let mut paths = names.iter().map(|name| folder.join(name));
+                paths.find(|path| self.is_there(path))
+            };
+            if let Some(file) = first(&NAMES) {
+                return Ok(std::iter::once(file).chain(first(&OVERRIDES)).collect());
             }
         }
         Err(ComposeError::NoFile(format!(
             "{}: there is no compose.yaml or docker-compose.yml, nor in the folders above; -f names another file",
-            current.display()
+            start.display()
         )))
     }
 
@@ -187,7 +209,8 @@ impl<'a> Loader<'a> {
         !matches!(self.around.read(path), Err(error) if absent.contains(&error.kind()))
     }
 
-    fn parse(&self, file: &Path) -> Result<Node> {
+    /// The documents of a file, which are laid over each other as files are.
+    fn parse(&self, file: &Path) -> Result<Vec<Node>> {
         let name = self.shown(file);
         let text = self.around.read(file).map_err(|error| {
             let place = Place {
@@ -200,7 +223,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Who says it first: the command line, the environment, the last file, the folder.
-    fn name(&self, asked: &Asked, trees: &[Node], directory: &Path, known: &Known) -> Result<String> {
+    fn name(&self, asked: &Asked, trees: &[Node], directory: &Path, known: &FileVariables) -> Result<String> {
         let said = asked.name.clone();
         let said = said.or_else(|| known.get(self.around, "COMPOSE_PROJECT_NAME"));
         if let Some(name) = said.filter(|name| !name.is_empty()) {
@@ -217,13 +240,11 @@ impl<'a> Loader<'a> {
             };
             let lookup = |name: &str| known.get(self.around, name);
             interpolate::tree(&mut node, "name", &lookup, self.notes)?;
-            let name = node.as_text().unwrap_or_default();
-            if project_name(name) != name || name.is_empty() {
-                return Err(node.wrong(format!(
-                    "name: {name:?} must consist of small letters, digits, - and _, and begin with a letter or digit"
-                )));
+            let name = project_name(node.as_text().unwrap_or_default());
+            if name.is_empty() {
+                return Err(node.wrong("name: it has no letter and no digit"));
             }
-            return Ok(name.to_owned());
+            return Ok(name);
         }
         let folder = directory.file_name().unwrap_or_default().to_string_lossy();
         match project_name(&folder) {
@@ -235,7 +256,13 @@ impl<'a> Loader<'a> {
     }
 
     /// Files over each other. `open` are those whose `include` is being followed.
-    fn join(&mut self, trees: Vec<Node>, base: &Path, known: &Known, open: &mut Vec<PathBuf>) -> Result<Map> {
+    fn join(
+        &mut self,
+        trees: Vec<Node>,
+        base: &Path,
+        known: &FileVariables,
+        open: &mut Vec<PathBuf>,
+    ) -> Result<Map> {
         let mut all = Map::new();
         for tree in trees {
             let mut top = self.formed(tree, base, known)?;
@@ -247,13 +274,18 @@ impl<'a> Loader<'a> {
             }
             merge::maps(&mut all, top, "");
         }
+        let services = all.get_mut("services").and_then(Node::as_map_mut);
+        for service in services.into_iter().flat_map(Map::values_mut) {
+            normal::folder_of_build(service, base);
+        }
         Ok(all)
     }
 
     /// A file with its variables in its one form.
-    fn formed(&mut self, mut tree: Node, base: &Path, known: &Known) -> Result<Map> {
+    fn formed(&mut self, mut tree: Node, base: &Path, known: &FileVariables) -> Result<Map> {
         let lookup = |name: &str| known.get(self.around, name);
         interpolate::tree(&mut tree, "", &lookup, self.notes)?;
+        numbers::rewrite(&mut tree, "", self.notes);
         let Formed { mut top, early } = forms::form(tree)?;
         self.early.extend(early);
         let base = Base {
@@ -268,7 +300,7 @@ impl<'a> Loader<'a> {
         {
             if let Value::Map(service) = &mut node.value {
                 normal::service(service, &base);
-            } else {
+            } else if node.change != Change::Reset {
                 return Err(node.wrong(format!(
                     "services.{name}: a service is lines of NAME: VALUE, such as image: redis"
                 )));
@@ -286,6 +318,14 @@ impl<'a> Loader<'a> {
                     *text = base.text(text);
                 }
             }
+        }
+        for volume in top
+            .get_mut("volumes")
+            .and_then(Node::as_map_mut)
+            .into_iter()
+            .flat_map(Map::values_mut)
+        {
+            normal::volume(volume, &base);
         }
         Ok(top)
     }

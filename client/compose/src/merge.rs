@@ -30,6 +30,8 @@ pub(crate) fn merge(base: &mut Node, over: Node, key: &str) {
         }
         (Value::Map(base), Value::Map(over)) => maps(base, over, key),
         (Value::List(base), Value::List(over)) if !WHOLE.contains(&key) => lists(base, over, key),
+        // An empty `command:` takes the inherited one away.
+        (value, Value::Null) if WHOLE.contains(&key) => *value = Value::Null,
         (_, Value::Null) => {}
         (value, over_value) => {
             *value = over_value;

@@ -1,6 +1,7 @@
 //! What of the host, of volumes and of configurations a container sees: `volumes`, `tmpfs`, `configs`, `secrets`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
@@ -8,12 +9,12 @@ use berth_wire::size;
 use crate::error::{Place, Result};
 use crate::fields::Fields;
 use crate::interpolate::Notes;
-use crate::paths::is_path;
+use crate::paths::{is_path, plain};
 use crate::project::{Content, Volume};
 use crate::tree::{Map, Node, Value};
 
-/// Words that mean something to Docker's virtual machines only.
-const OF_DESKTOPS: [&str; 3] = ["cached", "consistent", "delegated"];
+/// How mounts that come later are seen on the other side.
+const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 
 /// A file that is put into a container before it starts.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
@@ -89,33 +90,79 @@ impl Mounts {
 
     /// `[SOURCE:]TARGET[:MODE]`.
     fn short(&mut self, text: &str, known: &BTreeMap<String, Volume>) -> std::result::Result<(), String> {
-        let Some((source, rest)) = text.split_once(':') else {
-            if !text.starts_with('/') {
-                return Err("a path in the container begins with a slash".to_owned());
-            }
-            self.anonymous.insert(text.to_owned(), Empty);
-            return Ok(());
+        let (source, rest) = match text.split_once(':') {
+            Some((source, rest)) => (Some(source), rest),
+            None => (None, text),
         };
         let (target, mode) = rest.split_once(':').unwrap_or((rest, ""));
         if !target.starts_with('/') {
             return Err("a path in the container begins with a slash".to_owned());
         }
-        let source = if is_path(source) {
-            source.to_owned()
-        } else {
-            self.named(source, known)?
+        let source = match source {
+            Some(source) if !is_path(source) => Some(self.named(source, known)?),
+            source => source.map(ToOwned::to_owned),
         };
-        let mode: Vec<&str> = mode
-            .split(',')
-            .filter(|word| !word.is_empty() && !OF_DESKTOPS.contains(word))
-            .collect();
-        let mode = if mode.is_empty() {
-            "rw".to_owned()
-        } else {
-            mode.join(",")
+        let is_folder = source.as_deref().is_some_and(is_path);
+        let mut asked = Mount {
+            kind: if is_folder { "bind" } else { "volume" }.to_owned(),
+            source: source.unwrap_or_default(),
+            target: target.to_owned(),
+            ..Mount::default()
         };
-        self.binds.push(format!("{source}:{target}:{mode}"));
+        let (mut label, mut no_copy, mut propagation) = (None, false, String::new());
+        for word in mode.split(',') {
+            match word {
+                "ro" => asked.read_only = true,
+                "rw" => asked.read_only = false,
+                "z" | "Z" => label = Some(word),
+                "nocopy" => no_copy = true,
+                word if PROPAGATIONS.contains(&word) => word.clone_into(&mut propagation),
+                // Others mean something to virtual machines on desktops only.
+                _ => {}
+            }
+        }
+        if is_folder {
+            asked.bind_options = Some(BindOptions {
+                propagation,
+                create_mountpoint: true,
+                ..BindOptions::default()
+            });
+        } else if no_copy {
+            asked.volume_options = Some(VolumeOptions {
+                no_copy,
+                ..VolumeOptions::default()
+            });
+        }
+        self.add(asked, label);
         Ok(())
+    }
+
+    /// Adds a mount, in the short spelling where that says all: old engines know no other.
+    fn add(&mut self, mut mount: Mount, label: Option<&str>) {
+        let target = plain(Path::new(&mount.target));
+        mount.target = target.to_string_lossy().into_owned();
+        let bind = BindOptions {
+            create_mountpoint: true,
+            ..BindOptions::default()
+        };
+        let is_plain = match mount.kind.as_str() {
+            "bind" => mount.bind_options.as_ref() == Some(&bind),
+            "volume" => mount
+                .volume_options
+                .as_ref()
+                .is_none_or(|options| *options == VolumeOptions::default()),
+            _ => false,
+        };
+        if !is_plain || (mount.source.is_empty() && mount.read_only) {
+            self.mounts.push(mount);
+        } else if mount.source.is_empty() {
+            self.anonymous.insert(mount.target, Empty);
+        } else {
+            let mode = if mount.read_only { "ro" } else { "rw" };
+            let label = label.map(|label| format!(",{label}")).unwrap_or_default();
+            self.binds
+                .push(format!("{}:{}:{mode}{label}", mount.source, mount.target));
+        }
     }
 
     fn long(&mut self, mut fields: Fields<'_>, known: &BTreeMap<String, Volume>) -> Result<()> {
@@ -131,20 +178,21 @@ impl Mounts {
             read_only: fields.flag("read_only")?,
             ..Mount::default()
         };
+        let mut label = None;
         fields.take("consistency");
         match kind.as_str() {
             "bind" => {
                 mount.source = source.ok_or_else(|| wrong("a bind needs a source"))?;
-                let mut options = BindOptions::default();
-                let mut creates = true;
-                if let Some(mut bind) = fields.below("bind")? {
-                    options.propagation = bind.text("propagation")?.unwrap_or_default();
-                    creates = bind.truth("create_host_path")?.unwrap_or(true);
-                    bind.take("selinux");
-                    options.non_recursive = bind.text("recursive")?.as_deref() == Some("disabled");
-                    bind.end();
-                }
-                options.create_mountpoint = creates;
+                let options = match fields.below("bind")? {
+                    Some(mut bind) => {
+                        label = bind.text("selinux")?;
+                        bind_options(bind)?
+                    }
+                    None => BindOptions {
+                        create_mountpoint: true,
+                        ..BindOptions::default()
+                    },
+                };
                 mount.bind_options = Some(options);
             }
             "volume" => {
@@ -165,7 +213,7 @@ impl Mounts {
                 if let Some(mut tmpfs) = fields.below("tmpfs")? {
                     mount.tmpfs_options = Some(TmpfsOptions {
                         size_bytes: tmpfs.parsed("size", size::bytes)?.unwrap_or_default(),
-                        mode: tmpfs.parsed("mode", mode)?.unwrap_or_default(),
+                        mode: tmpfs.bits("mode")?.unwrap_or_default(),
                     });
                     tmpfs.end();
                 }
@@ -173,7 +221,7 @@ impl Mounts {
             other => return Err(wrong(&format!("not supported: a mount of the type {other:?}"))),
         }
         fields.end();
-        self.mounts.push(mount);
+        self.add(mount, label.as_deref());
         Ok(())
     }
 
@@ -205,7 +253,7 @@ impl Mounts {
                 format!("{folder}{target}")
             };
             let (uid, gid) = (fields.number("uid")?, fields.number("gid")?);
-            let bits = fields.parsed("mode", mode)?;
+            let bits = fields.bits("mode")?;
             fields.end();
             match content {
                 Content::Missing(why) => return Err(place.wrong(format!("{path}.{source}: {why}"))),
@@ -230,9 +278,16 @@ impl Mounts {
     }
 }
 
-/// Permission bits, which are octal however they are written: `0440`, `0o440`, `"440"`.
-fn mode(text: &str) -> std::result::Result<u32, &'static str> {
-    let digits = text.strip_prefix("0o").unwrap_or(text);
-    let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.ok_or("it must be permission bits, such as 0440")
+fn bind_options(mut fields: Fields<'_>) -> Result<BindOptions> {
+    let recursive = fields.text("recursive")?;
+    let is = |word: &str| recursive.as_deref() == Some(word);
+    let options = BindOptions {
+        propagation: fields.text("propagation")?.unwrap_or_default(),
+        create_mountpoint: fields.truth("create_host_path")?.unwrap_or(true),
+        non_recursive: is("disabled"),
+        read_only_non_recursive: is("writable"),
+        read_only_force_recursive: is("readonly"),
+    };
+    fields.end();
+    Ok(options)
 }

@@ -50,6 +50,8 @@ pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String,
     labels([(PROJECT, project), (SERVICE, service), (ONE_OFF, "False")])
 }
 
-pub(crate) fn container(project: &str, service: &str, number: u32) -> String {
-    format!("{project}-{service}-{number}")
-}
+/// What stands between the parts of a name.
+pub(crate) const SEPARATOR: char = '-';
+
+/// The same of docker-compose in Python, which `--compatibility` asks for.
+pub(crate) const EARLY_SEPARATOR: char = '_';

@@ -1,6 +1,8 @@
 //! One form of a service out of all that people write: lists of `NAME=VALUE` become mappings, one text a list of one, the keys
 //! of early files those of today, and paths whole. What has no such form stays, and is refused where it is read.
 
+use std::path::Path;
+
 use crate::error::Place;
 use crate::paths::Base;
 use crate::tree::{Map, Node, Value};
@@ -55,6 +57,30 @@ pub(crate) fn service(service: &mut Map, base: &Base) {
             edit(extends, "file", |node| change_text(node, |text| base.text(text)));
         }
     });
+}
+
+/// A build without a folder has that of the project.
+pub(crate) fn folder_of_build(service: &mut Node, directory: &Path) {
+    let build = service.as_map_mut().and_then(|service| service.get_mut("build"));
+    let Some(build) = build else { return };
+    let folder = Node::text(&build.place, directory.to_string_lossy());
+    if let Some(build) = build.as_map_mut() {
+        build.entry("context".to_owned()).or_insert(folder);
+    }
+}
+
+/// A volume that is a folder of the host has its whole path.
+pub(crate) fn volume(node: &mut Node, base: &Base) {
+    let is = |node: Option<&Node>, text: &str| node.and_then(Node::as_text) == Some(text);
+    let options = node.get("driver_opts");
+    let is_folder =
+        is(node.get("driver"), "local") && is(options.and_then(|options| options.get("o")), "bind");
+    let options = node.as_map_mut().and_then(|volume| volume.get_mut("driver_opts"));
+    if let Some(options) = options.and_then(Node::as_map_mut).filter(|_| is_folder) {
+        edit(options, "device", |node| {
+            change_text(node, |text| base.text(text))
+        });
+    }
 }
 
 fn edit(map: &mut Map, key: &str, change: impl Fn(&mut Node)) {
@@ -174,9 +200,14 @@ fn build(node: &mut Node, base: &Base) {
     edit(build, "context", |node| {
         change_text(node, |text| base.context(text))
     });
-    for key in ["args", "labels"] {
+    for key in ["args", "labels", "additional_contexts"] {
         edit(build, key, pairs);
     }
+    edit(build, "additional_contexts", |node| {
+        for context in node.as_map_mut().into_iter().flat_map(Map::values_mut) {
+            change_text(context, |text| base.context(text));
+        }
+    });
     edit(build, "extra_hosts", hosts);
     edit(build, "tags", listed);
 }

@@ -48,8 +48,8 @@ impl Base {
 
     /// The whole path of a folder to build, unless it is elsewhere.
     pub(crate) fn context(&self, text: &str) -> String {
-        let elsewhere = text.contains("://") || text.starts_with("git@") || text.starts_with("github.com/");
-        if elsewhere {
+        let elsewhere = ["git@", "github.com/", "service:"];
+        if text.contains("://") || elsewhere.iter().any(|sign| text.starts_with(sign)) {
             text.to_owned()
         } else {
             self.text(text)

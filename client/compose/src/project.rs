@@ -8,7 +8,7 @@ use berth_wire::docker::{NetworkCreate, VolumeCreate};
 use crate::error::{ComposeError, Place, Result};
 use crate::fields::Fields;
 use crate::interpolate::Notes;
-use crate::load::{Around, Asked, Known, Loaded, Loader};
+use crate::load::{Around, Asked, FileVariables, Loaded, Loader};
 use crate::service::Service;
 use crate::shared::{contents, networks, volumes};
 use crate::tree::{Map, Node, Value};
@@ -32,6 +32,8 @@ pub struct Project {
     pub volumes: BTreeMap<String, Volume>,
     /// What was noticed and is no failure, with file and line.
     pub notes: Vec<String>,
+    /// What stands between the parts of the names of containers and images.
+    pub(crate) separator: char,
     /// The files as one.
     pub(crate) top: Map,
 }
@@ -67,8 +69,9 @@ pub(crate) enum Content {
 pub(crate) struct Context<'a> {
     pub(crate) around: &'a dyn Around,
     pub(crate) notes: &'a Notes,
-    pub(crate) known: &'a Known,
+    pub(crate) known: &'a FileVariables,
     pub(crate) project: &'a str,
+    pub(crate) separator: char,
     pub(crate) directory: &'a Path,
     /// Names of all services, whatever their profile.
     pub(crate) services: &'a BTreeSet<String>,
@@ -80,6 +83,23 @@ pub(crate) struct Context<'a> {
 
 /// The network of services that name none.
 pub(crate) const DEFAULT: &str = "default";
+
+/// The services by name, as they stand in the files.
+fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
+    let Some(node) = services else {
+        return match top.get("services") {
+            Some(node) => Err(node.wrong("services: nothing stands below it")),
+            // Networks and volumes may have a file of their own.
+            None => Ok(Map::new()),
+        };
+    };
+    match node.value {
+        Value::Map(nodes) => Ok(nodes),
+        Value::Null | Value::Text { .. } | Value::List(_) => {
+            Err(node.place.wrong("services: lines of NAME: VALUE belong there"))
+        }
+    }
+}
 
 impl Project {
     /// Reads the files of a project.
@@ -96,6 +116,7 @@ impl Project {
             files,
             profiles,
             known,
+            separator,
         } = loaded;
         let first = files.first().map_or(Path::new(""), PathBuf::as_path);
         let first = first.strip_prefix(&asked.current).unwrap_or(first);
@@ -114,15 +135,7 @@ impl Project {
         }
         fields.refuse(&[("models", "language models (models)")])?;
         fields.end();
-        let nodes = match services {
-            Some(node) => match node.value {
-                Value::Map(nodes) => nodes,
-                Value::Null | Value::Text { .. } | Value::List(_) => {
-                    return Err(node.place.wrong("services: lines of NAME: VALUE belong there"));
-                }
-            },
-            None => return Err(place.wrong("there are no services in it")),
-        };
+        let nodes = service_nodes(services, &top)?;
         let (wanted, others) = split_profiles(nodes, &profiles, &asked.services);
         let names: BTreeSet<String> = wanted.keys().chain(&others).cloned().collect();
         let context = Context {
@@ -130,6 +143,7 @@ impl Project {
             notes: &notes,
             known: &known,
             project: &name,
+            separator,
             directory: &directory,
             services: &names,
             networks: &networks,
@@ -150,6 +164,7 @@ impl Project {
             others,
             networks,
             volumes,
+            separator,
             notes: notes.into_inner(),
             top,
         };

@@ -18,13 +18,29 @@ impl Project {
     #[must_use]
     pub fn container_name(&self, service: &Service, number: u32) -> String {
         let own = service.container_name.clone();
-        own.unwrap_or_else(|| names::container(&self.name, &service.name, number))
+        own.unwrap_or_else(|| self.name_of_container(&service.name, number))
+    }
+
+    fn name_of_container(&self, service: &str, number: u32) -> String {
+        let Self { name, separator, .. } = self;
+        format!("{name}{separator}{service}{separator}{number}")
+    }
+
+    /// Whether the files give the image of a service its name.
+    #[must_use]
+    pub fn names_image(&self, service: &Service) -> bool {
+        service.build.is_none() || service.image != self.name_of_image(service)
+    }
+
+    /// The name that the image of a service has where the files give none.
+    pub(crate) fn name_of_image(&self, service: &Service) -> String {
+        format!("{}{}{}", self.name, self.separator, service.name)
     }
 
     /// The names that containers of a service get.
     pub(crate) fn names_of(&self, service: &str) -> Vec<String> {
         let Some(service) = self.services.get(service) else {
-            return vec![names::container(&self.name, service, 1)];
+            return vec![self.name_of_container(service, 1)];
         };
         (1..=service.scale.max(1))
             .map(|number| self.container_name(service, number))

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{ContainerConfig, EndpointIpam, EndpointSettings, HostConfig};
 
-pub use build::{Build, BuildSecret};
+pub use build::{Build, BuildSecret, OF_SERVICE, SecretText};
 pub(crate) use needs::Other;
 pub use needs::{Condition, Need};
 pub use process::split_words;
@@ -63,11 +63,16 @@ pub enum PullPolicy {
     Missing,
     /// At each `up`.
     Always,
+    /// When it is not here, or was fetched longer ago than these seconds.
+    After(u64),
     /// Never.
     Never,
     /// It is built at each `up`.
     Build,
 }
+
+/// Seconds of a day.
+const DAY: u64 = 24 * 3600;
 
 /// Keys that mean something and are not served.
 const REFUSED: [(&str, &str); 13] = [
@@ -98,7 +103,7 @@ impl Service {
         let build = Build::read(&mut fields, context)?;
         let image = match (fields.text("image")?, &build) {
             (Some(image), _) => image,
-            (None, Some(_)) => format!("{}-{name}", context.project),
+            (None, Some(_)) => format!("{}{}{name}", context.project, context.separator),
             (None, None) => return Err(place.wrong(format!("services.{name}: it needs an image or a build"))),
         };
         let mut config = process::read(&mut fields, context)?;
@@ -150,12 +155,39 @@ impl Service {
 
 fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
     match text {
-        "missing" | "if_not_present" => Ok(PullPolicy::Missing),
+        // `refresh` without a length of time means the same to docker-compose.
+        "" | "missing" | "if_not_present" | "refresh" => Ok(PullPolicy::Missing),
         "always" => Ok(PullPolicy::Always),
         "never" => Ok(PullPolicy::Never),
         "build" => Ok(PullPolicy::Build),
-        _ => Err("it must be always, missing, never or build"),
+        "daily" => Ok(PullPolicy::After(DAY)),
+        "weekly" => Ok(PullPolicy::After(7 * DAY)),
+        _ => {
+            let every = text.strip_prefix("every_").and_then(seconds);
+            every.map(PullPolicy::After).ok_or(
+                "it must be always, missing, never, build, daily, weekly or every_TIME, such as every_12h",
+            )
+        }
     }
+}
+
+/// A length of time of numbers with w, d, h, m or s, such as `1d12h`.
+fn seconds(text: &str) -> Option<u64> {
+    let (mut sum, mut rest) = (0_u64, text);
+    while !rest.is_empty() {
+        let end = rest.find(|letter: char| !letter.is_ascii_digit())?;
+        let unit = match rest.as_bytes()[end] {
+            b'w' => 7 * DAY,
+            b'd' => DAY,
+            b'h' => 3600,
+            b'm' => 60,
+            b's' => 1,
+            _ => return None,
+        };
+        sum = sum.checked_add(rest[..end].parse::<u64>().ok()?.checked_mul(unit)?)?;
+        rest = &rest[end + 1..];
+    }
+    (!text.is_empty()).then_some(sum)
 }
 
 fn mounts(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Mounts> {

@@ -6,7 +6,7 @@ use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkIpam, VolumeCreate};
 
 use crate::error::Result;
 use crate::fields::Fields;
-use crate::load::{Around, Known};
+use crate::load::{Around, FileVariables};
 use crate::names;
 use crate::project::{Content, DEFAULT, Network, Volume};
 use crate::tree::Node;
@@ -53,7 +53,7 @@ pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<S
             ..NetworkCreate::default()
         };
         if let Some(ipam) = fields.below("ipam")? {
-            create.ipam = Some(addresses(ipam)?);
+            create.ipam = addresses(ipam)?;
         }
         fields.end();
         create.labels.extend(names::network_labels(project, &key));
@@ -70,7 +70,8 @@ pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<S
     Ok(all)
 }
 
-fn addresses(mut fields: Fields<'_>) -> Result<NetworkIpam> {
+/// None where nothing is said of them.
+fn addresses(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
     let mut config = Vec::new();
     let path = format!("{}.config", fields.path);
     for item in fields.list("config")? {
@@ -83,14 +84,17 @@ fn addresses(mut fields: Fields<'_>) -> Result<NetworkIpam> {
         });
         subnet.end();
     }
-    let driver = fields.text("driver")?.unwrap_or_else(|| DEFAULT.to_owned());
+    let driver = fields.text("driver")?;
     let options = fields.named("options")?;
     fields.end();
-    Ok(NetworkIpam {
-        driver,
+    if driver.is_none() && options.is_empty() && config.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(NetworkIpam {
+        driver: driver.unwrap_or_else(|| DEFAULT.to_owned()),
         options: (!options.is_empty()).then_some(options),
         config,
-    })
+    }))
 }
 
 pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Volume>> {
@@ -120,7 +124,7 @@ pub(crate) fn contents(
     top: &mut Fields<'_>,
     kind: &str,
     around: &dyn Around,
-    known: &Known,
+    known: &FileVariables,
 ) -> Result<BTreeMap<String, Content>> {
     let mut all = BTreeMap::new();
     for (key, mut fields) in top.each(kind)? {
@@ -133,7 +137,8 @@ pub(crate) fn contents(
         for unused in ["name", "labels"] {
             fields.take(unused);
         }
-        let (file, text) = (fields.text("file")?, fields.text("content")?);
+        let text = fields.parsed("content", |text| Ok(text.to_owned()))?;
+        let file = fields.text("file")?;
         let variable = fields.text("environment")?;
         fields.end();
         let content = match (file, text, variable) {

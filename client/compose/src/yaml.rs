@@ -1,9 +1,14 @@
-//! Text to tree: anchors are resolved, merge keys (`<<`) too, and what could grow without end has limits.
+//! Text to trees: anchors are resolved, merge keys (`<<`) too, and what could grow without end has limits.
+//!
+//! The parser is a port of the one that docker's own programs have a port of, so both take and refuse the same texts.
+
+mod tagged;
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::sync::Arc;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
+use libyaml_safer::{Event, EventData, Parser, ScalarStyle};
 
 use crate::error::{Place, Result};
 use crate::tree::{Change, Map, Node, Value};
@@ -20,6 +25,9 @@ const DEEPEST: usize = 100;
 /// The key of YAML 1.1 that takes the entries of other mappings over.
 const MERGE_KEY: &str = "<<";
 
+/// The tag that makes a text of everything.
+const TEXT: &str = "tag:yaml.org,2002:str";
+
 /// What an alias stands for, with its size.
 #[derive(Debug, Clone)]
 struct Anchored {
@@ -31,7 +39,7 @@ struct Anchored {
 /// A list or mapping that has begun.
 struct Open {
     node: Node,
-    anchor: usize,
+    anchor: Option<String>,
     /// Nodes before it.
     before: usize,
     /// The deepest below it so far.
@@ -45,14 +53,13 @@ struct Open {
 struct Builder<'a> {
     file: &'a Arc<str>,
     open: Vec<Open>,
-    anchors: BTreeMap<usize, Anchored>,
+    anchors: BTreeMap<String, Anchored>,
     nodes: usize,
-    root: Option<Node>,
-    documents: usize,
+    documents: Vec<Node>,
 }
 
-/// Reads a file; one without content is `Null`.
-pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Node> {
+/// Reads the documents of a file; one without content is `Null`, and so is the only one of a file without any.
+pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
     let start = Place {
         file: file.clone(),
         line: 0,
@@ -68,17 +75,41 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Node> {
         open: Vec::new(),
         anchors: BTreeMap::new(),
         nodes: 0,
-        root: None,
-        documents: 0,
+        documents: Vec::new(),
     };
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| {
-            let (line, what) = explain(text, error.marker().line(), error.info());
+    let taken = tagged::spaced(text);
+    // The parser wants an end of the last line.
+    let is_cut = !text.ends_with('\n');
+    let mut parser = Parser::new();
+    parser.set_input(taken.as_bytes().chain(if is_cut { &b"\n"[..] } else { b"" }));
+    loop {
+        let mut event = parser.parse().map_err(|error| {
+            let mark = error.problem_mark().or(error.context_mark());
+            let line = mark.map_or(0, |mark| line_of(mark.line));
+            let (line, what) = explain(text, line, error.problem());
             builder.place(line).wrong(what)
         })?;
-        builder.take(event, span.start.line())?;
+        if event.data == EventData::StreamEnd {
+            break;
+        }
+        if let EventData::Scalar { value, style, .. } = &mut event.data {
+            tagged::restore(value);
+            let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+            if is_cut && is_block && value.ends_with('\n') && event.end_mark.index > taken.len() as u64 {
+                value.pop();
+            }
+        }
+        builder.take(event)?;
     }
-    Ok(builder.root.unwrap_or_else(|| Node::new(&start, Value::Null)))
+    if builder.documents.is_empty() {
+        builder.documents.push(Node::new(&start, Value::Null));
+    }
+    Ok(builder.documents)
+}
+
+/// The parser counts from 0.
+fn line_of(line: u64) -> usize {
+    usize::try_from(line).unwrap_or(usize::MAX).saturating_add(1)
 }
 
 /// What people do to a line that YAML does not take, in better words than a parser has.
@@ -102,10 +133,10 @@ fn explain(text: &str, line: usize, info: &str) -> (usize, String) {
     found.unwrap_or_else(|| (line, info.to_owned()))
 }
 
-fn change_of(tag: Option<&Tag>) -> Change {
+fn change_of(tag: Option<&str>) -> Change {
     match tag {
-        Some(tag) if tag.handle == "!" && tag.suffix == "override" => Change::Replace,
-        Some(tag) if tag.handle == "!" && tag.suffix == "reset" => Change::Reset,
+        Some("!override") => Change::Replace,
+        Some("!reset") => Change::Reset,
         Some(_) | None => Change::Merge,
     }
 }
@@ -122,17 +153,20 @@ impl Builder<'_> {
         }
     }
 
-    fn take(&mut self, event: Event<'_>, line: usize) -> Result<()> {
-        let place = self.place(line);
-        match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                let plain = style == ScalarStyle::Plain;
-                // `!!str` makes a text of everything.
-                let plain = plain && tag.as_ref().is_none_or(|tag| tag.suffix != "str");
+    fn take(&mut self, event: Event) -> Result<()> {
+        let place = self.place(line_of(event.start_mark.line));
+        match event.data {
+            EventData::Scalar {
+                anchor,
+                tag,
+                value: text,
+                style,
+                ..
+            } => {
+                let plain = style == ScalarStyle::Plain && tag.as_deref() != Some(TEXT);
                 let value = if plain && is_null(&text) {
                     Value::Null
                 } else {
-                    let text = text.into_owned();
                     Value::Text { text, plain }
                 };
                 let mut node = Node::new(&place, value);
@@ -140,41 +174,53 @@ impl Builder<'_> {
                 self.nodes += 1;
                 self.add(node, anchor, 1, 1)
             }
-            Event::SequenceStart(anchor, tag) => {
+            EventData::SequenceStart { anchor, tag, .. } => {
                 self.begin(&place, Value::List(Vec::new()), anchor, tag.as_deref())
             }
-            Event::MappingStart(anchor, tag) => {
+            EventData::MappingStart { anchor, tag, .. } => {
                 self.begin(&place, Value::Map(Map::new()), anchor, tag.as_deref())
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end(),
-            Event::Alias(anchor) => {
-                let Some(found) = self.anchors.get(&anchor) else {
-                    return Err(place.wrong("the alias stands within what it means"));
-                };
-                self.nodes += found.nodes;
-                if self.nodes > MOST_NODES {
-                    return Err(too_many(&place));
-                }
-                let Anchored {
-                    mut node,
-                    nodes,
-                    depth,
-                } = found.clone();
-                node.place = place;
-                self.add(node, 0, nodes, depth)
-            }
-            Event::DocumentStart(_) => {
-                self.documents += 1;
-                if self.documents > 1 {
-                    return Err(place.wrong("a second document begins: a compose file has one"));
-                }
-                Ok(())
-            }
-            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => Ok(()),
+            EventData::SequenceEnd | EventData::MappingEnd => self.end(),
+            EventData::Alias { anchor } => self.alias(&anchor, place),
+            EventData::StreamStart { .. }
+            | EventData::StreamEnd
+            | EventData::DocumentStart { .. }
+            | EventData::DocumentEnd { .. } => Ok(()),
         }
     }
 
-    fn begin(&mut self, place: &Place, value: Value, anchor: usize, tag: Option<&Tag>) -> Result<()> {
+    /// What an alias stands for, written out.
+    fn alias(&mut self, anchor: &str, place: Place) -> Result<()> {
+        if self
+            .open
+            .iter()
+            .any(|open| open.anchor.as_deref() == Some(anchor))
+        {
+            return Err(place.wrong("the alias stands within what it means"));
+        }
+        let Some(found) = self.anchors.get(anchor) else {
+            return Err(place.wrong(format!("*{anchor}: nothing above has the anchor &{anchor}")));
+        };
+        self.nodes += found.nodes;
+        if self.nodes > MOST_NODES {
+            return Err(too_many(&place));
+        }
+        let Anchored {
+            mut node,
+            nodes,
+            depth,
+        } = found.clone();
+        node.place = place;
+        self.add(node, None, nodes, depth)
+    }
+
+    fn begin(
+        &mut self,
+        place: &Place,
+        value: Value,
+        anchor: Option<String>,
+        tag: Option<&str>,
+    ) -> Result<()> {
         if self.open.len() >= DEEPEST {
             return Err(place.wrong(format!(
                 "more than {DEEPEST} lists and mappings stand in each other"
@@ -208,7 +254,7 @@ impl Builder<'_> {
     }
 
     /// A whole value, where it belongs.
-    fn add(&mut self, mut node: Node, anchor: usize, nodes: usize, depth: usize) -> Result<()> {
+    fn add(&mut self, mut node: Node, anchor: Option<String>, nodes: usize, depth: usize) -> Result<()> {
         if self.nodes > MOST_NODES {
             return Err(too_many(&node.place));
         }
@@ -217,12 +263,12 @@ impl Builder<'_> {
                 "more than {DEEPEST} lists and mappings stand in each other"
             )));
         }
-        if anchor != 0 {
+        if let Some(anchor) = anchor {
             let node = node.clone();
             self.anchors.insert(anchor, Anchored { node, nodes, depth });
         }
         let Some(open) = self.open.last_mut() else {
-            self.root = Some(node);
+            self.documents.push(node);
             return Ok(());
         };
         open.depth = open.depth.max(depth);
@@ -296,7 +342,7 @@ mod tests {
 
     fn read(text: &str) -> String {
         match parse(&Arc::from("f"), text) {
-            Ok(node) => shown(&node),
+            Ok(documents) => documents.iter().map(shown).collect::<Vec<_>>().join(" --- "),
             Err(error) => error.to_string(),
         }
     }
@@ -312,6 +358,18 @@ mod tests {
             ("a:\n- x\n-   y\n", "{a@1:[x y]}"),
             ("a: {b: [1, 2]}\t# why\n", "{a@1:{b@1:[1 2]}}"),
             ("a: !!str 5\nb: !reset null", "{a@1:\"5\" b@2:null}"),
+            ("a: 1\n---\nb: 2\n---\n", "{a@1:1} --- {b@3:2} --- null"),
+            ("a: [\n  x,\n]\nb: {\n  c: d\n}\n", "{a@1:[x] b@4:{c@5:d}}"),
+            ("a: {b: !reset, c: d}", "{a@1:{b@1:null c@1:d}}"),
+            (
+                "a: x !y, \"!z,\"\nb: |\n  hi !you, there",
+                "{a@1:x !y, \"!z,\" b@2:\"hi !you, there\"}",
+            ),
+            ("a: |", "{a@1:\"\"}"),
+            ("a: >-\n  x\n  y", "{a@1:\"x y\"}"),
+            ("a: |\n  x\n", "{a@1:\"x\\n\"}"),
+            ("a:\tx\nb:\t y # z\n", "{a@1:x b@2:y}"),
+            ("a: \"x\ny\"\n", "{a@1:\"x y\"}"),
             ("---\na: |\n  x\n  y\n...\n", "{a@2:\"x\\ny\\n\"}"),
             (
                 "a: &x\n  k: 1\n  l: 2\nb:\n  <<: *x\n  l: 3\n",
@@ -330,10 +388,8 @@ mod tests {
     fn what_is_wrong_is_named_with_its_line() {
         for (text, wanted) in [
             ("a: 1\nb: 2\na: 3", "f line 3: a: it stands in line 1 already"),
-            (
-                "a: 1\n---\nb: 2",
-                "f line 2: a second document begins: a compose file has one",
-            ),
+            ("a: *x", "f line 1: *x: nothing above has the anchor &x"),
+            ("a: &x [*x]", "f line 1: the alias stands within what it means"),
             ("[a]: b", "f line 1: a name belongs there, and a colon after it"),
             (
                 "a:\n  <<: x",

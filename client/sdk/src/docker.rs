@@ -3,6 +3,7 @@
 mod build;
 mod exec;
 mod files;
+mod hosts;
 mod images;
 mod options;
 mod resources;
@@ -176,7 +177,21 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn stop(&self, container: &str, grace: Option<i64>) -> Result<(), SdkError> {
+        self.stop_by(container, None, grace).await
+    }
+
+    /// Stops a container as [`Self::stop`] does, by a signal of the caller's choice: a number or a name; the container's own unless one is given.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn stop_by(
+        &self,
+        container: &str,
+        signal: Option<&str>,
+        grace: Option<i64>,
+    ) -> Result<(), SdkError> {
         let mut query = Query::new();
+        query.optional("signal", signal);
         query.optional("t", grace);
         self.order(container, "/stop", &query).await
     }
@@ -186,7 +201,21 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn restart(&self, container: &str, grace: Option<i64>) -> Result<(), SdkError> {
+        self.restart_by(container, None, grace).await
+    }
+
+    /// Stops a container if it runs, and starts it, by a signal of the caller's choice: a number or a name; the container's own unless one is given.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn restart_by(
+        &self,
+        container: &str,
+        signal: Option<&str>,
+        grace: Option<i64>,
+    ) -> Result<(), SdkError> {
         let mut query = Query::new();
+        query.optional("signal", signal);
         query.optional("t", grace);
         self.order(container, "/restart", &query).await
     }

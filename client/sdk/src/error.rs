@@ -139,6 +139,25 @@ impl SdkError {
         matches!(self, Self::Store { status, .. } if *status < 500)
     }
 
+    /// Whether the same request may work later, because the server is not there or cannot serve yet. Logins, certificates and
+    /// requests that were refused will be refused again. [`SdkError::NoEndpoint`] has only texts and counts as passing: ask
+    /// [`crate::Failures::may_pass`] where that matters.
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Connect { .. } | Self::TimedOut { .. } | Self::Broken { .. } | Self::NoEndpoint(_) => true,
+            Self::Tls { source, .. } => source.may_pass(),
+            Self::Store { status, .. } | Self::Engine { status, .. } | Self::Unexpected { status, .. } => {
+                *status >= 500
+            }
+            Self::Endpoint(_)
+            | Self::TlsFiles(_)
+            | Self::TooLong { .. }
+            | Self::Unsendable { .. }
+            | Self::Input(_) => false,
+        }
+    }
+
     /// The status of the engine's refusal.
     #[must_use]
     pub fn engine_status(&self) -> Option<u16> {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use berth_wire::etcd::{ErrorBody, Event, Version};
-use http::header::{AUTHORIZATION, HeaderValue};
+use http::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -129,6 +129,8 @@ pub struct EtcdClient {
     preferred: Arc<AtomicUsize>,
     limit: Duration,
     authorization: Option<HeaderValue>,
+    /// One more header of every request.
+    more: Option<(HeaderName, HeaderValue)>,
     tls: Option<ClientTls>,
     observer: Option<Observer>,
 }
@@ -165,6 +167,7 @@ impl EtcdClient {
             preferred: Arc::default(),
             limit: ANSWER_LIMIT,
             authorization: None,
+            more: None,
             tls: None,
             observer: None,
         })
@@ -201,6 +204,13 @@ impl EtcdClient {
         self
     }
 
+    /// The same with one more header on every request.
+    #[must_use]
+    pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+        self.more = Some((name, value));
+        self
+    }
+
     /// The same, showing every request to `observer` before it leaves: its method, its URL and its form.
     #[must_use]
     pub fn with_observer(
@@ -208,6 +218,14 @@ impl EtcdClient {
         observer: impl Fn(&Method, &str, Option<&str>) + Send + Sync + 'static,
     ) -> Self {
         self.observer = Some(Observer(Arc::new(observer)));
+        self
+    }
+
+    /// The same, using each connection again for the next request, for those who send many.
+    #[must_use]
+    pub fn keeping_connections(mut self) -> Self {
+        let members = self.members.iter().cloned();
+        self.members = Arc::new(members.map(Transport::keeping_connections).collect());
         self
     }
 
@@ -411,6 +429,9 @@ impl EtcdClient {
         }
         if let Some(words) = &self.authorization {
             call = call.header(AUTHORIZATION, words.clone());
+        }
+        if let Some((name, value)) = &self.more {
+            call = call.header(name.clone(), value.clone());
         }
         call
     }

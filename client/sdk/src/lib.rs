@@ -9,6 +9,7 @@ mod docker;
 mod endpoints;
 mod error;
 mod etcd;
+mod kept;
 mod local;
 mod streams;
 mod tls;

@@ -150,6 +150,27 @@ pub enum TlsProblem {
     Other(#[source] io::Error),
 }
 
+impl TlsProblem {
+    /// Whether only the connection failed, as it does when a server ends or begins, and no certificate.
+    pub(crate) fn may_pass(&self) -> bool {
+        match self {
+            Self::Slow => true,
+            Self::Other(error) => error.get_ref().is_none_or(|inner| !inner.is::<Error>()),
+            Self::UnknownAuthority
+            | Self::Expired
+            | Self::NotYetValid
+            | Self::OtherName { .. }
+            | Self::WrongUse
+            | Self::Plain
+            | Self::Demanded
+            | Self::Refused(_)
+            | Self::Version
+            | Self::Host(_)
+            | Self::Files(_) => false,
+        }
+    }
+}
+
 /// TLS for requests to `https` endpoints.
 #[derive(Debug, Clone)]
 pub struct ClientTls {

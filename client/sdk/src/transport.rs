@@ -1,4 +1,4 @@
-//! One HTTP request over a fresh connection to a TCP port or a unix socket, and the upgrade to a raw stream.
+//! One HTTP request over a connection to a TCP port or a unix socket, and the upgrade to a raw stream.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
+use crate::kept::KeptConnections;
 use crate::tls::{self, ClientTls, TlsProblem};
 
 /// Longest wait for a connection. A host that is down answers nothing at all; the next endpoint should have its turn.
@@ -127,6 +128,8 @@ pub struct Transport {
     tls: Option<ClientTls>,
     /// A host that falls silent ends the connection.
     probes: bool,
+    /// Connections for the next requests; without it each request has its own.
+    kept: Option<KeptConnections>,
 }
 
 impl Transport {
@@ -137,6 +140,7 @@ impl Transport {
             endpoint,
             tls: None,
             probes: true,
+            kept: None,
         }
     }
 
@@ -155,6 +159,15 @@ impl Transport {
         Self { tls, ..self }
     }
 
+    /// The same, using a connection again for the next request.
+    #[must_use]
+    pub(crate) fn keeping_connections(self) -> Self {
+        Self {
+            kept: Some(KeptConnections::default()),
+            ..self
+        }
+    }
+
     /// Where it goes.
     #[must_use]
     pub fn endpoint(&self) -> &Endpoint {
@@ -166,12 +179,51 @@ impl Transport {
     /// # Errors
     /// [`SdkError::Connect`] and [`SdkError::Tls`] when the request was not seen; any other when its fate is unknown.
     pub async fn send(&self, call: Call) -> Result<Answer, SdkError> {
-        let response = self.open(call).await?;
-        self.collect(response).await
+        let Some(kept) = &self.kept else {
+            let response = self.open(call).await?;
+            return self.collect(response).await;
+        };
+        let (response, connection) = self.ask_again(kept, call).await?;
+        let answer = self.collect(response).await?;
+        kept.keep(connection);
+        Ok(answer)
     }
 
     /// Sends a request and returns at the head of the answer.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
+        let limit = call.limit;
+        let mut connection = self.connection(limit).await?;
+        let response = connection.send_request(self.request(call)?);
+        self.within(limit, response)
+            .await?
+            .map_err(|error| self.broken(error))
+    }
+
+    /// Sends a request over a connection that is there, or over a new one if that takes no more requests.
+    async fn ask_again(
+        &self,
+        kept: &KeptConnections,
+        call: Call,
+    ) -> Result<(Response<Incoming>, SendRequest<Body>), SdkError> {
+        let limit = call.limit;
+        let mut request = self.request(call)?;
+        if let Some(mut connection) = kept.take().await {
+            match self.within(limit, connection.try_send_request(request)).await? {
+                Ok(response) => return Ok((response, connection)),
+                Err(mut failed) => match failed.take_message() {
+                    // It never left.
+                    Some(unsent) => request = unsent,
+                    None => return Err(self.broken(failed.into_error())),
+                },
+            }
+        }
+        let mut connection = self.connection(limit).await?;
+        let response = self.within(limit, connection.send_request(request)).await?;
+        Ok((response.map_err(|error| self.broken(error))?, connection))
+    }
+
+    /// A new connection.
+    async fn connection(&self, limit: Option<Duration>) -> Result<SendRequest<Body>, SdkError> {
         match &self.endpoint {
             Endpoint::Tcp {
                 host,
@@ -179,9 +231,7 @@ impl Transport {
                 tls: secure,
             } => {
                 let host = host.trim_start_matches('[').trim_end_matches(']');
-                let stream = self
-                    .connect(call.limit, TcpStream::connect((host, *port)))
-                    .await?;
+                let stream = self.connect(limit, TcpStream::connect((host, *port))).await?;
                 // A request is one small write; waiting for more to send with it only costs time.
                 drop(stream.set_nodelay(true));
                 if self.probes {
@@ -189,15 +239,15 @@ impl Transport {
                     drop(probe_silence(&stream));
                 }
                 if !secure {
-                    return self.exchange(stream, call).await;
+                    return self.handshake(stream).await;
                 }
                 let stream = tls::connect(self.tls.as_ref(), stream, host).await;
                 let stream = stream.map_err(|source| self.refused(source))?;
-                self.exchange(stream, call).await
+                self.handshake(stream).await
             }
             Endpoint::Unix(path) => {
-                let stream = self.connect(call.limit, UnixStream::connect(path)).await?;
-                self.exchange(stream, call).await
+                let stream = self.connect(limit, UnixStream::connect(path)).await?;
+                self.handshake(stream).await
             }
         }
     }
@@ -217,26 +267,31 @@ impl Transport {
             })
     }
 
-    async fn exchange<S>(&self, stream: S, call: Call) -> Result<Response<Incoming>, SdkError>
+    async fn handshake<S>(&self, stream: S) -> Result<SendRequest<Body>, SdkError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let limit = call.limit;
-        let request = self.request(call)?;
-        let exchange = async {
-            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            // Ends by itself when the answer has been read or dropped.
-            tokio::spawn(connection.with_upgrades());
-            sender.send_request(request).await
+        let shaken = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = shaken.map_err(|error| self.broken(error))?;
+        // Ends by itself when its sender is gone and the last answer has been read or dropped.
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender)
+    }
+
+    /// Waits for the head of an answer.
+    async fn within<A>(
+        &self,
+        limit: Option<Duration>,
+        answer: impl Future<Output = A>,
+    ) -> Result<A, SdkError> {
+        let Some(limit) = limit else {
+            return Ok(answer.await);
         };
-        let response = match limit {
-            None => exchange.await,
-            Some(limit) => timeout(limit, exchange).await.map_err(|_| SdkError::TimedOut {
-                endpoint: self.endpoint.clone(),
-                seconds: limit.as_secs(),
-            })?,
-        };
-        response.map_err(|error| self.broken(error))
+        let answered = timeout(limit, answer).await;
+        answered.map_err(|_| SdkError::TimedOut {
+            endpoint: self.endpoint.clone(),
+            seconds: limit.as_secs(),
+        })
     }
 
     fn request(&self, call: Call) -> Result<Request<Body>, SdkError> {

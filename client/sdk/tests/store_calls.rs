@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use berth_sdk::{EtcdClient, KeysCall, MembersError, SdkError};
+use berth_sdk::{EtcdClient, KeysCall, MembersError, Method, SdkError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -92,6 +92,23 @@ async fn a_refusal_is_final() {
         .expect_err("a refusal");
     assert_eq!(failures.refusal().and_then(SdkError::store_code), Some(105));
     assert_eq!(failures.errors().len(), 1);
+    assert!(!failures.may_pass());
+}
+
+#[tokio::test]
+async fn who_cannot_serve_is_not_asked_first_again() {
+    let no_leader = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"no leader","index":0}"#;
+    let (one, _served) = server(vec![("503 Service Unavailable", no_leader)]).await;
+    let (two, _served) = server(vec![("200 OK", NODE), ("500 Internal Server Error", no_leader)]).await;
+    let client = client(&[one, two]);
+    let call = KeysCall::put("/a").form("value", 1);
+    let refused = client.send(&call).await.expect_err("no leader there");
+    assert!(refused.may_pass());
+    client.send(&call).await.expect("the other member");
+    let answer = client.request(Method::PUT, "/mod/v2/lock/a").await;
+    assert_eq!(answer.expect("the same again").status, 500);
+    let nobody = client.request(Method::PUT, "/mod/v2/lock/a").await;
+    assert!(nobody.expect_err("both have ended").may_pass());
 }
 
 #[tokio::test]

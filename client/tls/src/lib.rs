@@ -6,6 +6,7 @@
 
 mod accept;
 mod curves;
+mod end;
 mod files;
 mod names;
 mod path;
@@ -16,8 +17,9 @@ mod system;
 mod verify;
 
 pub use accept::{NoTls, await_hello, shake};
+pub use end::CertificateEnd;
 pub use files::{FileError, MAX_FILE_BYTES, NamedFileError, Pem};
-pub use names::{Alternatives, alternatives, common_name, is_for};
+pub use names::{Alternatives, alternatives, common_name, is_for, validity};
 pub use provider::provider;
 pub use reload::{Reload, Stamp, stamps};
 pub use shown::{Shown, ShownError};

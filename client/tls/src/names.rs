@@ -1,6 +1,7 @@
 //! Whom a certificate is for.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rustls_pki_types::CertificateDer;
@@ -21,6 +22,15 @@ pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
     }
     let (rest, parsed) = X509Certificate::from_der(bytes).ok()?;
     rest.is_empty().then_some(parsed)
+}
+
+/// From when to when a certificate is valid, in seconds since 1970.
+#[must_use]
+pub fn validity(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
+    let parsed = parse(certificate)?;
+    let seconds = |time: i64| u64::try_from(time).unwrap_or(0);
+    let validity = parsed.validity();
+    Some(seconds(validity.not_before.timestamp())..seconds(validity.not_after.timestamp()).saturating_add(1))
 }
 
 /// The common name of the subject; none if there is no single one that is text.

@@ -44,7 +44,9 @@ pub use disk::{
     UpdateResponse,
 };
 pub use exec::{ExecConfig, ExecInspect, ExecProcess, ExecStart};
-pub use frames::{Frame, FrameDecoder, FrameError, MAX_FRAME_PAYLOAD, Stream, encode_frame, frame_header};
+pub use frames::{
+    Frame, FrameDecoder, FrameError, MAX_FRAME_PAYLOAD, Stream, encode_frame, frame_header, whole_frames,
+};
 pub use host::{
     BindOptions, DeviceMapping, DeviceRequest, HostConfig, LogConfig, Mount, PortBinding, PortMap,
     RestartPolicy, ThrottleDevice, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions, WeightDevice,

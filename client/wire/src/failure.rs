@@ -2,6 +2,33 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::OnceLock;
+
+/// Says what is missing on a disk that is full though it has space.
+static LACKING: OnceLock<fn() -> Option<String>> = OnceLock::new();
+
+/// Words of the kernel, and of ours, for a full disk.
+const FULL: [&str; 3] = [
+    "o space left on device",
+    "no room on the disk",
+    "the disk is full",
+];
+
+/// From now on [`explained`] asks this function.
+pub fn explain_full_disks(lacking: fn() -> Option<String>) {
+    // Who asked first is asked.
+    let _ = LACKING.set(lacking);
+}
+
+/// The text of a failure for people. One that tells of a full disk also says what is missing there, if that is not space.
+#[must_use]
+pub fn explained(text: String) -> String {
+    let is_full = FULL.iter().any(|words| text.contains(words));
+    match LACKING.get().filter(|_| is_full).and_then(|lacking| lacking()) {
+        Some(lacking) if !text.contains(&lacking) => format!("{text}: {lacking}"),
+        Some(_) | None => text,
+    }
+}
 
 /// An error with all its causes in one line. The kernel's are in small letters and without their numbers, as the others are.
 #[must_use]
@@ -13,7 +40,7 @@ pub fn chain(error: &(dyn Error + 'static)) -> String {
         texts.push(kernel.unwrap_or_else(|| error.to_string()));
         next = error.source();
     }
-    texts.join(": ")
+    explained(texts.join(": "))
 }
 
 fn kernel_words(error: &io::Error) -> String {
@@ -34,7 +61,7 @@ mod tests {
     use std::error::Error;
     use std::{fmt, io};
 
-    use super::chain;
+    use super::{chain, explain_full_disks, explained};
 
     #[derive(Debug)]
     struct Outer(io::Error);
@@ -61,5 +88,11 @@ mod tests {
         );
         let own = io::Error::other("Berth's own");
         assert_eq!(chain(&Outer(own)), "the log cannot grow: Berth's own");
+        // Of a disk that has space people hear what it lacks, once.
+        explain_full_disks(|| Some("no free inodes".to_owned()));
+        let said = chain(&full());
+        assert_eq!(said, "no space left on device: no free inodes");
+        assert_eq!(explained(said.clone()), said);
+        assert_eq!(explained("no such file".to_owned()), "no such file");
     }
 }

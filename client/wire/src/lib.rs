@@ -1,6 +1,8 @@
 //! What travels between Berth and its clients: encode and decode, nothing else.
 #![forbid(unsafe_code)]
 
+pub mod clock;
+pub mod cluster;
 pub mod docker;
 pub mod duration;
 pub mod etcd;
@@ -8,7 +10,9 @@ pub mod failure;
 pub mod oci;
 pub mod ports;
 pub mod prometheus;
+pub mod registration;
 pub mod request_lines;
+pub mod signal;
 pub mod size;
 pub mod transaction;
 pub mod typed;

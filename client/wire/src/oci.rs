@@ -101,13 +101,16 @@ pub struct Index {
 }
 
 impl Index {
-    /// The manifest for Linux on a processor, in the spelling of Go.
+    /// The manifest for Linux on a processor, in the spelling of Go; else the first one that names no platform.
     #[must_use]
     pub fn for_platform(&self, architecture: &str) -> Option<&Descriptor> {
-        self.manifests.iter().find(|manifest| {
-            let platform = manifest.platform.as_ref();
-            platform.is_some_and(|platform| platform.os == "linux" && platform.architecture == architecture)
-        })
+        let find = |os: &str, architecture: &str| {
+            self.manifests.iter().find(|manifest| {
+                let platform = manifest.platform.clone().unwrap_or_default();
+                platform.os == os && platform.architecture == architecture
+            })
+        };
+        find("linux", architecture).or_else(|| find("", ""))
     }
 }
 
@@ -137,6 +140,23 @@ mod tests {
         let index: Index =
             serde_json::from_str(r#"{"manifests":[{"digest":"d","platform":{"os":"linux"}}]}"#).unwrap();
         assert_eq!(index.manifests[0].platform.as_ref().unwrap().os, "linux");
+    }
+
+    #[test]
+    fn a_manifest_without_a_platform_is_for_all_that_have_none_of_their_own() {
+        let index = |manifests: &str| -> Index {
+            serde_json::from_str(&format!(r#"{{"manifests":[{manifests}]}}"#)).unwrap()
+        };
+        let found = |index: &Index| index.for_platform("amd64").map(|found| found.digest.clone());
+        let arm = r#"{"digest":"arm","platform":{"os":"linux","architecture":"arm64"}}"#;
+        let any = r#"{"digest":"any"},{"digest":"empty","platform":{"os":"","architecture":""}}"#;
+        let own = r#"{"digest":"own","platform":{"os":"linux","architecture":"amd64"}}"#;
+        assert_eq!(found(&index(arm)), None);
+        assert_eq!(found(&index(&format!("{arm},{any}"))).as_deref(), Some("any"));
+        assert_eq!(
+            found(&index(&format!("{any},{arm},{own}"))).as_deref(),
+            Some("own")
+        );
     }
 
     #[test]

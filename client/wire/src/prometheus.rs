@@ -58,6 +58,21 @@ impl Page {
         self.sample(&format!("{name}_count"), labels, below);
     }
 
+    /// When the certificates of ports end, in seconds since 1970; nothing where there are none.
+    pub fn certificate_ends<'a>(&mut self, ends: impl IntoIterator<Item = (&'a str, i64)>) {
+        let name = "berth_certificate_end_seconds";
+        for (at, (port, seconds)) in ends.into_iter().enumerate() {
+            if at == 0 {
+                self.head(
+                    "gauge",
+                    name,
+                    "When the certificate of a port ends, in seconds since 1970.",
+                );
+            }
+            self.sample(name, &[("port", port)], seconds);
+        }
+    }
+
     /// The finished text.
     #[must_use]
     pub fn into_text(self) -> String {
@@ -96,6 +111,8 @@ mod tests {
         page.sample("size", &[("name", "a\"b\\c\nd"), ("id", "1")], 0.5);
         page.head("histogram", "wait_seconds", "How long it takes.");
         page.times("wait_seconds", &[("to", "x")], 1_000, 4_500, &[2, 0, 1]);
+        page.certificate_ends([]);
+        page.certificate_ends([("clients", 7), ("members", 8)]);
         let wanted = r#"# HELP done_total What is done.
 # TYPE done_total counter
 done_total 7
@@ -109,6 +126,10 @@ wait_seconds_bucket{to="x",le="0.002"} 2
 wait_seconds_bucket{to="x",le="+Inf"} 3
 wait_seconds_sum{to="x"} 0.0045
 wait_seconds_count{to="x"} 3
+# HELP berth_certificate_end_seconds When the certificate of a port ends, in seconds since 1970.
+# TYPE berth_certificate_end_seconds gauge
+berth_certificate_end_seconds{port="clients"} 7
+berth_certificate_end_seconds{port="members"} 8
 "#;
         assert_eq!(page.into_text(), wanted);
     }

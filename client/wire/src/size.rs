@@ -36,9 +36,14 @@ const LONGEST_FRACTION: usize = 18;
 fn decimal(text: &str, unit: i128) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if whole.is_empty() || !digits(whole) || !digits(fraction) || fraction.len() > LONGEST_FRACTION {
+    if (whole.is_empty() && fraction.is_empty())
+        || !digits(whole)
+        || !digits(fraction)
+        || fraction.len() > LONGEST_FRACTION
+    {
         return None;
     }
+    let whole = if whole.is_empty() { "0" } else { whole };
     let mut number = whole.parse::<i64>().map(i128::from).ok()? * unit;
     if !fraction.is_empty() {
         let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
@@ -74,6 +79,8 @@ mod tests {
         }
         assert_eq!(nano_cpus("0.5"), Ok(500_000_000));
         assert_eq!(nano_cpus("2"), Ok(2_000_000_000));
+        assert_eq!(nano_cpus(".5"), Ok(500_000_000));
+        assert!(nano_cpus(".").is_err());
         assert!(nano_cpus("half").is_err());
     }
 }

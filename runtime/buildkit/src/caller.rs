@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
-use std::time::Duration;
 
+use berth_engine::Patience;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header};
@@ -15,23 +16,22 @@ use hyper::client::conn::http2::SendRequest;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
-use crate::grpc::{Code, Messages, OutBody, Status, ended, framed};
-
-/// How long a client may say nothing while something is expected of it; then the build fails.
-const IDLE: Duration = Duration::from_secs(60);
+use berth_grpc::{Code, Messages, OutBody, Status, ended, framed};
 
 /// Messages on their way to the client; then the sender waits.
 const MESSAGES: usize = 16;
 
-/// Asks one client.
+/// Asks one client. It may pause: whoever is at the other end of its pipes, or thinks about a password, may too.
 #[derive(Debug, Clone)]
-pub(crate) struct Caller(SendRequest<OutBody>);
+pub(crate) struct Caller {
+    sender: SendRequest<OutBody>,
+    patience: Patience,
+}
 
 impl Caller {
-    pub(crate) fn new(sender: SendRequest<OutBody>) -> Self {
-        Self(sender)
+    pub(crate) fn new(sender: SendRequest<OutBody>, patience: Patience) -> Self {
+        Self { sender, patience }
     }
 
     /// One question, one answer.
@@ -61,31 +61,36 @@ impl Caller {
         let headers = request.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        let mut connection = self.0.clone();
+        let mut connection = self.sender.clone();
         Talk {
             sender: Some(sender),
             // From here on it is under way, whoever waits for the answer.
             answers: Answers::Awaited(Box::pin(connection.send_request(request))),
+            patience: self.patience.clone(),
         }
     }
 }
 
-/// Writes what belongs to a call, so that it may have any letters.
+/// Writes what belongs to a call. Letters of other alphabets stand as they are, since older clients know nothing else; only what no
+/// header can hold is written in another way.
 pub(crate) fn detail(headers: &mut HeaderMap, name: &'static str, values: &[String]) {
-    let is_plain = values
+    let plain: Result<Vec<HeaderValue>, _> = values
         .iter()
-        .all(|value| value.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
+        .map(|value| HeaderValue::from_bytes(value.as_bytes()))
+        .collect();
+    if let Ok(plain) = plain {
+        for value in plain {
+            headers.append(name, value);
+        }
+        return;
+    }
     for value in values {
-        let value = if is_plain {
-            HeaderValue::try_from(value)
-        } else {
-            HeaderValue::try_from(utf8_percent_encode(value, NON_ALPHANUMERIC).to_string())
-        };
-        if let Ok(value) = value {
+        let value = utf8_percent_encode(value, NON_ALPHANUMERIC).to_string();
+        if let Ok(value) = HeaderValue::try_from(value) {
             headers.append(name, value);
         }
     }
-    if !is_plain && let Ok(name) = HeaderName::try_from(format!("{name}-encoded")) {
+    if let Ok(name) = HeaderName::try_from(format!("{name}-encoded")) {
         headers.insert(name, HeaderValue::from_static("1"));
     }
 }
@@ -102,6 +107,7 @@ enum Answers {
 pub(crate) struct Talk {
     sender: Option<mpsc::Sender<Bytes>>,
     answers: Answers,
+    patience: Patience,
 }
 
 impl fmt::Debug for Talk {
@@ -114,10 +120,8 @@ impl Talk {
     pub(crate) async fn say(&mut self, message: &impl Message) -> Result<(), Status> {
         let gone = || Status::new(Code::Unavailable, "the client has ended the call");
         let sender = self.sender.as_ref().ok_or_else(gone)?;
-        match timeout(IDLE, sender.send(framed(message))).await {
-            Ok(sent) => sent.map_err(|_| gone()),
-            Err(_) => Err(late()),
-        }
+        let sent = self.patience.wait(sender.send(framed(message))).await;
+        sent.map_err(late)?.map_err(|_| gone())
     }
 
     /// There will be no more messages.
@@ -127,7 +131,8 @@ impl Talk {
 
     /// The next message; none when the client has ended the call well.
     pub(crate) async fn hear<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
-        timeout(IDLE, self.listen()).await.map_err(|_| late())?
+        let patience = self.patience.clone();
+        patience.wait(self.listen()).await.map_err(late)?
     }
 
     async fn listen<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
@@ -148,6 +153,7 @@ impl Talk {
     }
 }
 
-fn late() -> Status {
-    Status::new(Code::DeadlineExceeded, "the client said nothing for too long")
+#[expect(clippy::needless_pass_by_value, reason = "the signature of a mapping")]
+fn late(error: io::Error) -> Status {
+    Status::new(Code::DeadlineExceeded, error.to_string())
 }

@@ -13,11 +13,11 @@ use http::HeaderMap;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::caller::{Caller, detail};
-use crate::grpc::{Code, Status};
 use crate::progress::Step;
 use crate::proto::session::Piece;
 use archive::Archive;
 pub(crate) use archive::go_mode;
+use berth_grpc::{Code, Status};
 use receive::{Files, Received};
 
 const FILES: &str = "http://client/moby.filesync.v1.FileSync/DiffCopy";
@@ -33,7 +33,7 @@ const LONGEST_TEXT: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// Which of the client's directories.
-    pub(crate) directory: &'static str,
+    pub(crate) directory: String,
     /// Only these; all without a list. Links are followed to what they mean.
     pub(crate) paths: Option<Vec<String>>,
     /// As `.dockerignore` has them.
@@ -42,7 +42,7 @@ pub(crate) struct Wanted {
 
 fn open(caller: &Caller, wanted: &Wanted) -> Files {
     let mut details = HeaderMap::new();
-    detail(&mut details, "dir-name", &[wanted.directory.to_owned()]);
+    detail(&mut details, "dir-name", std::slice::from_ref(&wanted.directory));
     detail(
         &mut details,
         "followpaths",
@@ -132,33 +132,41 @@ async fn fed(feed: Feed, result: Result<(), Status>) -> Result<(), Status> {
     result
 }
 
-/// Sends files as an archive, and shows how much has come.
+/// Files of one of the client's directories, and where they go in the archive.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    pub(crate) caller: Caller,
+    pub(crate) wanted: Wanted,
+    /// The directory of the archive; its top if it is empty.
+    pub(crate) below: String,
+}
+
+/// Sends files as one archive, and shows how much has come.
 pub(crate) async fn send_files(
-    caller: &Caller,
-    wanted: &Wanted,
+    directories: &[Directory],
     feed: Feed,
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
     let sending = async {
         let mut archive = Archive::default();
         let mut count = 0;
-        if wanted.paths.as_ref().is_some_and(Vec::is_empty) {
-            let _ = feed.send(Ok(archive.end()?)).await;
-            return Ok(());
-        }
-        let mut files = open(caller, wanted);
-        while let Some(received) = files.next().await? {
-            let piece = match received {
-                Received::Entry(stat) => archive.entry(&stat)?,
-                Received::Data(data) => archive.data(data),
-            };
-            if let Some(piece) = piece {
-                count += piece.len() as u64;
-                if feed.send(Ok(piece)).await.is_err() {
-                    return Ok(());
+        let wanted = directories.iter();
+        for directory in wanted.filter(|one| one.wanted.paths.as_ref().is_none_or(|paths| !paths.is_empty()))
+        {
+            let mut files = open(&directory.caller, &directory.wanted);
+            while let Some(received) = files.next().await? {
+                let piece = match received {
+                    Received::Entry(stat) => archive.entry(&stat.below(&directory.below))?,
+                    Received::Data(data) => archive.data(data),
+                };
+                if let Some(piece) = piece {
+                    count += piece.len() as u64;
+                    if feed.send(Ok(piece)).await.is_err() {
+                        return Ok(());
+                    }
                 }
+                step.transferred("transferring context:", count, false).await;
             }
-            step.transferred("transferring context:", count, false).await;
         }
         step.transferred("transferring context:", count, true).await;
         // A reader that has enough does not wait for the end.

@@ -2,16 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use berth_engine::{BuildRequest, decode_text};
+use berth_engine::{BuildRequest, Ignored, NamedContext, decode_text, is_own_platform};
 use berth_wire::docker::{HostConfig, Ulimit};
 
-use crate::grpc::{Code, Status};
+use berth_grpc::{Code, Status};
 
 /// The frontend that is served: this engine's own reading of a Dockerfile.
 pub(crate) const FRONTEND: &str = "dockerfile.v0";
 
 /// Where the client says that the context is what it has from somebody else.
 const UPLOADED: &str = "http://buildkit-session/";
+
+/// What begins the name of a directory that the client has.
+const LOCAL: &str = "local:";
+
+/// What begins the name of what another build has made.
+const INPUT: &str = "input:";
 
 /// The name of a Dockerfile that nobody has named.
 const USUAL_NAME: &str = "Dockerfile";
@@ -22,7 +28,14 @@ pub(crate) struct Wish {
     pub(crate) request: BuildRequest,
     /// The context is an archive of this name, which the client has from somebody else.
     pub(crate) upload: Option<String>,
+    /// Directories of the client for further contexts, by the numbers of their folders.
+    pub(crate) folders: BTreeMap<String, String>,
+    /// Sessions that directories are in, where it is another one than the build's.
+    pub(crate) sessions: BTreeMap<String, String>,
 }
+
+/// What begins the name of a directory whose session the client names: several builds share it.
+const SESSION: &str = "local-sessionid:";
 
 fn refused(what: &str) -> Status {
     Status::new(
@@ -38,8 +51,13 @@ fn wrong(name: &str, value: &str) -> Status {
     )
 }
 
-/// Reads the options of an image with these names; what is not known is refused by its name.
-pub(crate) fn read(options: &BTreeMap<String, String>, names: &[String]) -> Result<Wish, Status> {
+/// Reads the options of an image with these names; what is not known is refused by its name. `inputs` are the ids of images that
+/// other builds have made for this one.
+pub(crate) fn read(
+    options: &BTreeMap<String, String>,
+    names: &[String],
+    inputs: &BTreeMap<String, String>,
+) -> Result<Wish, Status> {
     let mut wish = Wish::default();
     let request = &mut wish.request;
     request.names = names.to_vec();
@@ -51,6 +69,21 @@ pub(crate) fn read(options: &BTreeMap<String, String>, names: &[String]) -> Resu
         }
         if let Some(label) = name.strip_prefix("label:") {
             request.labels.insert(label.to_owned(), value.clone());
+            continue;
+        }
+        if let Some(context) = name.strip_prefix("context:") {
+            let number = wish.folders.len().to_string();
+            let Some((context, meant)) = named_context(context, value, (&number, inputs))? else {
+                continue;
+            };
+            if let (NamedContext::Folder(_), Some(directory)) = (&meant, value.strip_prefix(LOCAL)) {
+                wish.folders.insert(number, directory.to_owned());
+            }
+            request.contexts.insert(context, meant);
+            continue;
+        }
+        if let Some(directory) = name.strip_prefix(SESSION) {
+            wish.sessions.insert(directory.to_owned(), value.clone());
             continue;
         }
         match name.as_str() {
@@ -71,19 +104,40 @@ pub(crate) fn read(options: &BTreeMap<String, String>, names: &[String]) -> Resu
             }
             // Caches that only save time, and what only says where the files are from.
             "cache-from" | "cache-imports" | "dockerfilekey" | "contextkey" | "frontend.caps" => {}
-            name if name.starts_with("vcs:") => {}
+            name if ["vcs:", "sharedkey:", "input-metadata:"]
+                .iter()
+                .any(|known| name.starts_with(known)) => {}
             "no-cache" => return Err(refused("--no-cache-filter")),
             "requestid" => return Err(refused(&format!("the request {value}"))),
-            name if name.starts_with("context:") => {
-                return Err(refused(
-                    "a further context (--build-context, additional_contexts)",
-                ));
-            }
             name if name.starts_with("attest:") => return Err(refused("--attest, --provenance and --sbom")),
             name => return Err(refused(&format!("the option {name}"))),
         }
     }
     Ok(wish)
+}
+
+/// What a further context means, by its name without a platform; none if it is for another one.
+fn named_context(
+    name: &str,
+    value: &str,
+    (folder, inputs): (&str, &BTreeMap<String, String>),
+) -> Result<Option<(String, NamedContext)>, Status> {
+    let (name, platform) = name.split_once("::").unwrap_or((name, ""));
+    if check_platform(platform).is_err() {
+        return Ok(None);
+    }
+    let meant = if let Some(image) = value.strip_prefix("docker-image://") {
+        NamedContext::Image(image.to_owned())
+    } else if let Some(image) = value.strip_prefix(INPUT).and_then(|input| inputs.get(input)) {
+        NamedContext::Image(image.clone())
+    } else if value.starts_with(LOCAL) {
+        NamedContext::Folder(folder.to_owned())
+    } else {
+        return Err(refused(&format!(
+            "a further context that is neither a folder nor an image ({name}={value})"
+        )));
+    };
+    Ok(Some((name.to_owned(), meant)))
 }
 
 /// Some arguments speak to BuildKit and not to the Dockerfile.
@@ -131,20 +185,21 @@ pub(crate) fn architecture() -> &'static str {
 
 /// Only this host's own platform can be had.
 fn check_platform(platform: &str) -> Result<(), Status> {
-    let own = format!("linux/{}", architecture());
-    if ["", "linux", &own].contains(&platform) {
+    if is_own_platform(platform) {
         return Ok(());
     }
-    let reason = format!("only {own} can be built here, not {platform}");
+    let own = architecture();
+    let reason = format!("only linux/{own} can be built here, not {platform}");
     Err(Status::new(Code::InvalidArgument, reason))
 }
 
-/// The patterns of a `.dockerignore`, as clients want them.
-pub(crate) fn ignored(text: &[u8]) -> Vec<String> {
+/// The patterns of a `.dockerignore`, as clients want them. `name` is that of the file.
+pub(crate) fn ignored(name: &str, text: &[u8]) -> Result<Vec<String>, Status> {
     let text = decode_text(text);
+    Ignored::parse(&text).map_err(|error| Status::new(Code::InvalidArgument, format!("{name}: {error}")))?;
     let lines = text.trim_start_matches('\u{feff}').lines();
     let lines = lines.filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| clean(line.trim())).collect()
+    Ok(lines.filter_map(|line| clean(line.trim())).collect())
 }
 
 fn clean(line: &str) -> Option<String> {
@@ -183,6 +238,7 @@ mod tests {
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect(),
             &["name".to_owned()],
+            &[("0-base".to_owned(), "sha256:abc".to_owned())].into(),
         )
     }
 
@@ -193,13 +249,31 @@ mod tests {
             ("build-arg:BUILDKIT_INLINE_CACHE", "1"),
             ("build-arg:V", "2"),
             ("context", "http://buildkit-session/abc"),
+            ("context:image", "docker-image://alpine"),
+            ("context:made", "input:0-base"),
+            ("input-metadata:0-base", "{}"),
+            ("context:other::plan9/mips", "docker-image://alpine"),
+            ("context:src", "local:src"),
+            ("local-sessionid:src", "abc"),
+            ("sharedkey:localdir:src", "src"),
             ("filename", "other"),
             ("image-resolve-mode", "pull"),
             ("label:l", "x"),
             ("no-cache", ""),
             ("ulimit", "nofile=10:20,core=0"),
         ]);
-        let Wish { request, upload } = read.unwrap();
+        let Wish {
+            request,
+            upload,
+            folders,
+            sessions,
+        } = read.unwrap();
+        assert_eq!(folders, [("0".to_owned(), "src".to_owned())].into());
+        assert_eq!(sessions, [("src".to_owned(), "abc".to_owned())].into());
+        let names: Vec<&str> = request.contexts.keys().map(String::as_str).collect();
+        assert_eq!(names, ["image", "made", "src"]);
+        let made = NamedContext::Image("sha256:abc".to_owned());
+        assert_eq!(request.contexts["made"], made);
         assert_eq!(upload.as_deref(), Some("abc"));
         assert_eq!(request.names, ["name"]);
         assert!(request.pull && request.no_cache && request.dockerfile == "other");
@@ -221,7 +295,11 @@ mod tests {
                 "https://host/x.git",
                 "a build from the files of another host",
             ),
-            ("context:app", "docker-image://a", "--build-context"),
+            (
+                "context:app",
+                "input:0",
+                "neither a folder nor an image (app=input:0)",
+            ),
             (
                 "build-arg:BUILDKIT_SYNTAX",
                 "some/frontend",
@@ -237,7 +315,11 @@ mod tests {
 
     #[test]
     fn patterns() {
-        let text = b"# none\n\n/a/../b/\n  !c/./d\n.\n!\n**/*.o\n";
-        assert_eq!(ignored(text), ["b", "!c/d", ".", "**/*.o"]);
+        let text = b"# none\n\n/a/../b/\n  !c/./d\n.\n**/*.o\n";
+        let read = ignored(".dockerignore", text).unwrap();
+        assert_eq!(read, ["b", "!c/d", ".", "**/*.o"]);
+        let refusal = ignored("a.dockerignore", b"a\n[secret.txt").unwrap_err();
+        let words = r#"a.dockerignore: line 2: "[secret.txt" is no pattern"#;
+        assert!(refusal.message().starts_with(words), "{refusal}");
     }
 }

@@ -7,21 +7,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_engine::{BuildNeeds, BuildRequest, Credentials, Reference, Removal, decode_text, login_key};
+use berth_engine::{
+    BuildNeeds, BuildRequest, CONTEXTS, Credentials, Reference, Removal, decode_text, login_key,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::Shared;
 use crate::caller::Caller;
-use crate::context::{self, Incoming, Wanted};
+use crate::context::{self, Directory, Incoming, Wanted};
 use crate::frontend::{self, Wish};
-use crate::grpc::{Code, Status};
 use crate::output::{self, Files};
 use crate::progress::Progress;
 use crate::proto::control::{Exporter, SolveRequest};
 use crate::proto::session::{CredentialsRequest, CredentialsResponse, GetSecretRequest, GetSecretResponse};
+use berth_grpc::{Code, Status};
 use failure::Source;
 use showing::show;
+
+/// The directory with the files of a build.
+const CONTEXT: &str = "context";
+
+/// What is left out of one.
+const IGNORE: &str = ".dockerignore";
 
 const CREDENTIALS: &str = "http://client/moby.filesync.v1.Auth/Credentials";
 const SECRET: &str = "http://client/moby.buildkit.secrets.v1.Secrets/GetSecret";
@@ -61,7 +69,7 @@ pub(crate) struct Job {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Plan {
     pub(crate) session: String,
-    /// What the image is to be called.
+    /// Name of the image.
     pub(crate) names: Vec<String>,
     /// What the client wants instead of an image.
     files: Option<Files>,
@@ -156,24 +164,28 @@ impl Job {
     }
 
     /// Makes an image of a Dockerfile, and returns its id.
-    pub(crate) async fn build(
-        &self,
-        shared: &Shared,
-        session: &str,
-        Wish { mut request, upload }: Wish,
-    ) -> Result<String, Status> {
+    pub(crate) async fn build(&self, shared: &Shared, session: &str, wish: Wish) -> Result<String, Status> {
         let caller = shared.sessions.find(session).await?;
-        let mut wanted = Wanted {
-            directory: "context",
-            ..Wanted::default()
+        let mut directories = directories(shared, &caller, &wish).await?;
+        let definition = match wish.sessions.get("dockerfile") {
+            Some(session) => shared.sessions.find(session).await?,
+            None => caller.clone(),
         };
-        if upload.is_none() {
-            wanted.exclude = self.load_definition(&caller, &mut request).await?;
+        let Wish {
+            mut request, upload, ..
+        } = wish;
+        if let [context, ..] = directories.as_mut_slice()
+            && upload.is_none()
+        {
+            context.wanted.exclude = self
+                .load_definition(&definition, &context.caller, &mut request)
+                .await?;
             let needs = request.needs();
             let source = Source::of(&request);
             let needs = needs.map_err(|error| source.status(&error.into()))?;
-            wanted.paths = named_files(shared, &request, &needs).await;
-            request.credentials = credentials(&caller, needs.images).await?;
+            context.wanted.paths = named_files(shared, &request, &needs).await;
+            let images = missing(shared, &request, needs.images).await;
+            request.credentials = self.credentials(&caller, images).await;
             request.secrets = secrets(&caller, needs.secrets).await?;
         }
         let source = Source::of(&request);
@@ -183,7 +195,7 @@ impl Job {
             let mut step = self.progress.begin("[internal] load build context").await;
             let fed = match &upload {
                 Some(path) => context::send_upload(&caller, path, feed, &mut step).await,
-                None => context::send_files(&caller, &wanted, feed, &mut step).await,
+                None => context::send_files(&directories, feed, &mut step).await,
             };
             step.end(fed.as_ref().err().map(Status::message)).await;
             fed
@@ -226,10 +238,44 @@ impl Job {
         sent
     }
 
+    /// Who asks the registries of some images, as far as the client says it. One that cannot, since the program with its passwords
+    /// is gone, has not logged in: most images are there for all.
+    async fn credentials(&self, caller: &Caller, images: BTreeSet<String>) -> BTreeMap<String, Credentials> {
+        let images = images.iter().filter_map(|image| Reference::parse(image).ok());
+        let hosts: BTreeSet<String> = images
+            .map(|image| login_key(image.registry()).to_owned())
+            .collect();
+        let mut found = BTreeMap::new();
+        for host in hosts {
+            let question = CredentialsRequest { host: host.clone() };
+            match caller.ask::<CredentialsResponse>(CREDENTIALS, &question).await {
+                Ok(answer) if !answer.secret.is_empty() => {
+                    let credentials = Credentials {
+                        username: answer.username,
+                        password: answer.secret,
+                        ..Credentials::default()
+                    };
+                    found.insert(host, credentials);
+                }
+                Ok(_) => {}
+                Err(status) if status.is(Code::Unimplemented) => {}
+                Err(status) => {
+                    let step = self.progress.begin(format!("[auth] login to {host}")).await;
+                    let reason = status.message();
+                    step.say(format!("going on without a login: {reason}\n").into_bytes())
+                        .await;
+                    step.end(None).await;
+                }
+            }
+        }
+        found
+    }
+
     /// Gets the Dockerfile, and the patterns of what is left out of the files.
     async fn load_definition(
         &self,
         caller: &Caller,
+        files: &Caller,
         request: &mut BuildRequest,
     ) -> Result<Vec<String>, Status> {
         let name = request.dockerfile.clone();
@@ -240,7 +286,7 @@ impl Job {
         let own = format!("{name}.dockerignore");
         let loaded = async {
             let definition = Wanted {
-                directory: "dockerfile",
+                directory: "dockerfile".to_owned(),
                 paths: Some(vec![name.clone(), own.clone()]),
                 ..Wanted::default()
             };
@@ -251,15 +297,8 @@ impl Job {
             })?;
             // One beside the Dockerfile goes before that of the whole.
             let ignored = match texts.remove(&own) {
-                Some(ignored) => Some(ignored),
-                None => {
-                    let ignored = Wanted {
-                        directory: "context",
-                        paths: Some(vec![".dockerignore".to_owned()]),
-                        ..Wanted::default()
-                    };
-                    context::texts(caller, &ignored).await?.remove(".dockerignore")
-                }
+                Some(text) => frontend::ignored(&own, &text)?,
+                None => left_out(files, CONTEXT).await?,
             };
             Ok((text, ignored))
         };
@@ -267,8 +306,46 @@ impl Job {
         step.end(loaded.as_ref().err().map(Status::message)).await;
         let (text, ignored) = loaded?;
         request.text = Some(decode_text(&text));
-        Ok(frontend::ignored(&ignored.unwrap_or_default()))
+        Ok(ignored)
     }
+}
+
+/// The patterns of what a directory of the client says is to be left out of it.
+async fn left_out(caller: &Caller, directory: &str) -> Result<Vec<String>, Status> {
+    let ignored = Wanted {
+        directory: directory.to_owned(),
+        paths: Some(vec![IGNORE.to_owned()]),
+        ..Wanted::default()
+    };
+    let text = context::texts(caller, &ignored).await?.remove(IGNORE);
+    frontend::ignored(IGNORE, &text.unwrap_or_default())
+}
+
+/// The directories of a build: its own first, then those of further contexts.
+async fn directories(shared: &Shared, caller: &Caller, wish: &Wish) -> Result<Vec<Directory>, Status> {
+    let own = [(String::new(), CONTEXT.to_owned())];
+    let further = wish.folders.iter();
+    let further = further.map(|(number, directory)| (format!("{CONTEXTS}/{number}"), directory.clone()));
+    let mut found = Vec::new();
+    for (below, directory) in own.into_iter().chain(further) {
+        let caller = match wish.sessions.get(&directory) {
+            Some(session) => shared.sessions.find(session).await?,
+            None => caller.clone(),
+        };
+        let mut wanted = Wanted {
+            directory,
+            ..Wanted::default()
+        };
+        if !below.is_empty() {
+            wanted.exclude = left_out(&caller, &wanted.directory).await?;
+        }
+        found.push(Directory {
+            caller,
+            wanted,
+            below,
+        });
+    }
+    Ok(found)
 }
 
 /// The files that are needed, if that is known: images may have instructions for those who build on them.
@@ -284,35 +361,18 @@ async fn named_files(shared: &Shared, request: &BuildRequest, needs: &BuildNeeds
     Some(files.iter().cloned().collect())
 }
 
-/// Who asks the registries of some images, as far as the client says it.
-async fn credentials(
-    caller: &Caller,
-    images: impl IntoIterator<Item = String>,
-) -> Result<BTreeMap<String, Credentials>, Status> {
-    let mut found = BTreeMap::new();
+/// Images that a registry is asked for.
+async fn missing(shared: &Shared, request: &BuildRequest, images: BTreeSet<String>) -> BTreeSet<String> {
+    let mut missing = BTreeSet::new();
     for image in images {
-        let Ok(image) = Reference::parse(&image) else {
-            continue;
-        };
-        let host = login_key(image.registry()).to_owned();
-        if found.contains_key(&host) {
-            continue;
+        match shared.engine.images().find(&image).await {
+            Ok(found) if !request.pull || found.id == image => {}
+            _ => {
+                missing.insert(image);
+            }
         }
-        let question = CredentialsRequest { host: host.clone() };
-        let answer: CredentialsResponse = match caller.ask(CREDENTIALS, &question).await {
-            Ok(answer) => answer,
-            Err(status) if status.is(Code::Unimplemented) => continue,
-            Err(status) => return Err(status),
-        };
-        let credentials = Credentials {
-            username: answer.username,
-            password: answer.secret,
-            ..Credentials::default()
-        };
-        found.insert(host, credentials);
     }
-    found.retain(|_, credentials| !credentials.password.is_empty());
-    Ok(found)
+    missing
 }
 
 /// What the client has of the secrets that commands see.

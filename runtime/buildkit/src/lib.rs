@@ -8,29 +8,32 @@
 mod caller;
 mod context;
 mod frontend;
-mod grpc;
 mod job;
 mod output;
 mod progress;
 mod proto;
 mod services;
 mod session;
+mod tunnel;
 
 use std::sync::Arc;
 
-use berth_engine::{BuildRequest, EngineHandle};
+use berth_engine::{BuildRequest, EngineHandle, TransferPlaces};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
+use berth_grpc::{Code, Status};
 use frontend::Wish;
-use grpc::{Code, Status};
 use job::Job;
 use services::Connection;
 use session::Sessions;
+
+/// Under which name a client says the id of the connection on which it answers.
+pub const SESSION: &str = "x-docker-expose-session-uuid";
 
 /// Files of builds that come in at once; further builds wait. Each holds a thread that waits for its client.
 const MAX_CONTEXTS: usize = 32;
@@ -58,15 +61,15 @@ pub enum News {
 struct Shared {
     engine: EngineHandle,
     sessions: Sessions,
-    contexts: Arc<Semaphore>,
+    contexts: TransferPlaces,
     version: String,
 }
 
 impl Shared {
     /// A place for the files of a build, on their way in or out.
     async fn place(&self) -> Result<OwnedSemaphorePermit, Status> {
-        let place = Arc::clone(&self.contexts).acquire_owned().await;
-        place.map_err(|_| Status::new(Code::Unavailable, "the engine ends"))
+        let place = self.contexts.take().await;
+        place.map_err(|failure| Status::new(Code::Unavailable, failure.to_string()))
     }
 }
 
@@ -74,10 +77,11 @@ impl BuildKit {
     /// Builds by this engine, and says that it has this version.
     #[must_use]
     pub fn new(engine: EngineHandle, version: String) -> Self {
+        let contexts = TransferPlaces::new(MAX_CONTEXTS);
         Self(Arc::new(Shared {
             engine,
-            sessions: Sessions::default(),
-            contexts: Arc::new(Semaphore::new(MAX_CONTEXTS)),
+            sessions: Sessions::new(contexts.patience()),
+            contexts,
             version,
         }))
     }
@@ -102,7 +106,7 @@ impl BuildKit {
         let building = async {
             let wish = Wish {
                 request,
-                upload: None,
+                ..Wish::default()
             };
             let built = job.build(&self.0, session, wish).await;
             job.progress.end();

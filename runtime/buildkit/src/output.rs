@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 
 use crate::caller::{Caller, Talk, detail};
 use crate::context::{Feed, Incoming, go_mode};
-use crate::grpc::{Code, Status};
 use crate::progress::Step;
 use crate::proto::session::{DATA, ERROR, FINISH, Packet, Piece, REQUEST, STAT, Stat};
+use berth_grpc::{Code, Status};
 
 const SEND: &str = "http://client/moby.filesync.v1.FileSend/DiffCopy";
 

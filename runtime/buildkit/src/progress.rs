@@ -1,17 +1,23 @@
 //! What a client draws of a build: steps with a beginning and an end, what they say, and how far they are.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::time::timeout;
 
 use crate::proto::Timestamp;
 use crate::proto::control::{StatusResponse, Vertex, VertexLog, VertexStatus, VertexWarning};
 
-/// News that wait for a slow client; then the build waits too. Without a client that listens they are lost.
+/// News that wait for a slow client; then the build waits too.
 const NEWS: usize = 256;
+
+/// How long a build waits for a client that does not listen yet: it asks for news at about the time at which it begins the build.
+/// Then it wants none, and they are lost.
+const ARRIVAL: Duration = Duration::from_secs(10);
 
 /// Amounts that change are told no more often.
 const EVERY: Duration = Duration::from_millis(100);
@@ -26,6 +32,8 @@ pub(crate) struct Progress {
     steps: AtomicU64,
     sender: Mutex<Option<mpsc::Sender<StatusResponse>>>,
     reader: Mutex<Option<mpsc::Receiver<StatusResponse>>>,
+    /// Nobody will ever listen.
+    is_unwanted: AtomicBool,
 }
 
 impl Progress {
@@ -37,6 +45,7 @@ impl Progress {
             steps: AtomicU64::new(0),
             sender: Mutex::new(Some(sender)),
             reader: Mutex::new(Some(reader)),
+            is_unwanted: AtomicBool::new(false),
         }
     }
 
@@ -70,8 +79,11 @@ impl Progress {
         // A client that listens no more has left, which ends the build elsewhere.
         if self.is_heard() {
             let _ = sender.send(news).await;
-        } else {
-            let _ = sender.try_send(news);
+        } else if let Err(TrySendError::Full(news)) = sender.try_send(news)
+            && !self.is_unwanted.load(Ordering::Relaxed)
+            && timeout(ARRIVAL, sender.send(news)).await.is_err()
+        {
+            self.is_unwanted.store(true, Ordering::Relaxed);
         }
     }
 

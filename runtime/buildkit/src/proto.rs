@@ -2,9 +2,9 @@
 //! writes are left out.
 
 pub(crate) mod control;
-pub(crate) mod errors;
 pub(crate) mod gateway;
 pub(crate) mod health;
+mod operations;
 pub(crate) mod session;
 
 use std::time::{SystemTime, UNIX_EPOCH};

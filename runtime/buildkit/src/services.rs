@@ -9,9 +9,7 @@ use hyper::body::Incoming;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::Shared;
 use crate::frontend::{self, FRONTEND, architecture};
-use crate::grpc::{Code, Messages, OutBody, Status, many, one};
 use crate::job::{Job, Plan};
 use crate::proto::Empty;
 use crate::proto::control::{
@@ -20,12 +18,21 @@ use crate::proto::control::{
 };
 use crate::proto::gateway::{self, BuildResult, Capability, Made, PongResponse, Reference, ReturnRequest};
 use crate::proto::health::{HealthResponse, SERVING};
+use crate::{SESSION, Shared, tunnel};
+use berth_grpc::{Code, Messages, OutBody, Status, many, one};
 
 /// Which build a call of the gateway is about.
 const BUILD: &str = "buildkit-controlapi-buildid";
 
 /// What the gateway does for clients that steer their build.
-const CAPABILITIES: [&str; 4] = ["solve.base", "return", "returnmap", "proto.refarray"];
+const CAPABILITIES: [&str; 6] = [
+    "solve.base",
+    "return",
+    "returnmap",
+    "proto.refarray",
+    "reference.output",
+    "gateway.evaluate",
+];
 
 /// Under which label clients find what `host-gateway` means.
 const HOST: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
@@ -49,11 +56,12 @@ pub(crate) async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<OutBody>, Infallible> {
     let path = request.uri().path().to_owned();
-    let build = request.headers().get(BUILD);
-    let build = build
-        .and_then(|build| build.to_str().ok())
-        .unwrap_or_default()
-        .to_owned();
+    let said = |name| {
+        let value = request.headers().get(name);
+        let value = value.and_then(|value| value.to_str().ok());
+        value.unwrap_or_default().to_owned()
+    };
+    let (build, session) = (said(BUILD), said(SESSION));
     let mut call = Call(Messages::new(request.into_body()));
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Ok(match (service, method) {
@@ -69,8 +77,14 @@ pub(crate) async fn answer(
             Err(status) => one::<StatusResponse>(Err(status)),
         },
 
+        ("moby.buildkit.v1.Control", "Session") => {
+            many(tunnel::open(Arc::clone(&own.shared), session, call.0))
+        }
+
         ("moby.buildkit.v1.frontend.LLBBridge", "Ping") => one(own.ping(&build).await),
         ("moby.buildkit.v1.frontend.LLBBridge", "Solve") => one(own.build(&build, call.read().await).await),
+        // What was solved is made already.
+        ("moby.buildkit.v1.frontend.LLBBridge", "Evaluate") => one(Ok(Empty {})),
         ("moby.buildkit.v1.frontend.LLBBridge", "Return") => one(own.give_back(&build, call.read().await)),
         ("moby.buildkit.v1.Control", "DiskUsage") => one(own.disk_usage().await),
         ("moby.buildkit.v1.Control", "Prune") => match own.prune(call.read().await).await {
@@ -107,6 +121,18 @@ fn check(definition: Option<&Definition>, frontend: &str) -> Result<(), Status> 
         "" | FRONTEND => Ok(()),
         other => refused(&format!("the frontend {other}")),
     }
+}
+
+/// What other builds have made for this one.
+fn images_of(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String, String>, Status> {
+    let images = inputs.iter().map(|(name, definition)| {
+        let image = definition.image().ok_or_else(|| {
+            let reason = format!("the context {name} by LLB is not supported by this engine");
+            Status::new(Code::Unimplemented, reason)
+        });
+        Ok((name.clone(), image?))
+    });
+    images.collect()
 }
 
 fn failed(failure: berth_engine::Failure) -> Status {
@@ -195,7 +221,7 @@ impl Connection {
         let image = if request.frontend.is_empty() {
             begun.job.steered(plan.clone()).await?
         } else {
-            let wish = frontend::read(&request.options, &plan.names)?;
+            let wish = frontend::read(&request.options, &plan.names, &BTreeMap::new())?;
             Some(begun.job.build(&self.shared, &plan.session, wish).await?)
         };
         if let Some(id) = &image {
@@ -281,22 +307,24 @@ impl Connection {
         request: Result<gateway::SolveRequest, Status>,
     ) -> Result<gateway::SolveResponse, Status> {
         let request = request?;
-        check(request.definition.as_ref(), &request.frontend)?;
-        if !request.inputs.is_empty() {
-            let reason =
-                "a build that takes from another one of the same call is not supported by this engine";
-            return Err(Status::new(Code::Unimplemented, reason));
-        }
         let job = self.job(build)?;
+        if let Err(refusal) = check(request.definition.as_ref(), &request.frontend) {
+            // Nothing can come of it: also the call that has begun the build ends.
+            job.give_back(Err(refusal.clone()));
+            return Err(refusal);
+        }
         let plan = job.plan().await?;
         let built = async {
-            let wish = frontend::read(&request.options, &plan.names)?;
+            let wish = frontend::read(&request.options, &plan.names, &images_of(&request.inputs)?)?;
             job.build(&self.shared, &plan.session, wish).await
         };
         let id = built.await.inspect_err(|status| job.fail(status))?;
         Ok(gateway::SolveResponse {
             result: Some(BuildResult {
-                made: Some(Made::Reference(Reference { id })),
+                made: Some(Made::Reference(Reference {
+                    definition: Some(Definition::of_image(&id)),
+                    id,
+                })),
             }),
         })
     }
@@ -305,7 +333,7 @@ impl Connection {
         let request = request?;
         let made = request.result.and_then(|result| result.made);
         let id = made.map(|made| match made {
-            Made::Name(id) | Made::Reference(Reference { id }) => id,
+            Made::Name(id) | Made::Reference(Reference { id, .. }) => id,
         });
         let returned = match request.error {
             Some(error) => Err(error.into()),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_engine::Patience;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::caller::Caller;
-use crate::grpc::{Code, Status};
+use berth_grpc::{Code, Status};
 
 /// Connections at once. Further ones are closed, and their builds say that there is no session.
 const MAX_SESSIONS: usize = 1024;
@@ -30,22 +31,27 @@ const WHOLE_WINDOW: u32 = 64 << 20;
 
 /// All that are open.
 #[derive(Debug)]
-pub(crate) struct Sessions(watch::Sender<BTreeMap<String, Caller>>);
-
-impl Default for Sessions {
-    fn default() -> Self {
-        Self(watch::Sender::new(BTreeMap::new()))
-    }
+pub(crate) struct Sessions {
+    open: watch::Sender<BTreeMap<String, Caller>>,
+    patience: Patience,
 }
 
 impl Sessions {
+    /// None yet; so long their clients may pause.
+    pub(crate) fn new(patience: Patience) -> Self {
+        Self {
+            open: watch::Sender::new(BTreeMap::new()),
+            patience,
+        }
+    }
+
     /// Keeps one until the client closes it.
     pub(crate) async fn keep(
         &self,
         id: String,
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) {
-        if id.is_empty() || id.len() > LONGEST_ID || self.0.borrow().len() >= MAX_SESSIONS {
+        if id.is_empty() || id.len() > LONGEST_ID || self.open.borrow().len() >= MAX_SESSIONS {
             return tracing::warn!(
                 "a session of BuildKit was refused: it has no usable id, or there are too many"
             );
@@ -59,17 +65,18 @@ impl Sessions {
             Ok(opened) => opened,
             Err(error) => return tracing::debug!(%error, "a session of BuildKit did not begin"),
         };
-        self.0
-            .send_modify(|open| drop(open.insert(id.clone(), Caller::new(sender))));
+        let caller = Caller::new(sender, self.patience.clone());
+        self.open
+            .send_modify(|open| drop(open.insert(id.clone(), caller)));
         if let Err(error) = connection.await {
             tracing::debug!(%error, "a session of BuildKit broke off");
         }
-        self.0.send_modify(|open| drop(open.remove(&id)));
+        self.open.send_modify(|open| drop(open.remove(&id)));
     }
 
     /// Whom to ask for what a build needs.
     pub(crate) async fn find(&self, id: &str) -> Result<Caller, Status> {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.open.subscribe();
         let found = timeout(ARRIVAL, changes.wait_for(|open| open.contains_key(id))).await;
         let caller = found
             .ok()

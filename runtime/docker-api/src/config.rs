@@ -1,9 +1,14 @@
 //! What the API must be told before it is served.
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
 
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// Where the API is served, and what it says of itself.
 #[derive(Debug, Clone)]
@@ -21,6 +26,26 @@ pub struct ApiConfig {
     pub version: String,
     /// The commit to announce, or an empty string.
     pub git_commit: String,
+    /// Answers what is about other hosts; without it there are none.
+    pub hosts: Option<Arc<dyn Hosts>>,
+}
+
+/// An answer about other hosts; `None` for a request that is nobody's.
+pub type HostsAnswer<'a> = Pin<Box<dyn Future<Output = Option<(StatusCode, Value)>> + Send + 'a>>;
+
+/// Whoever knows the hosts that this one belongs to.
+pub trait Hosts: Debug + Send + Sync {
+    /// Answers a request whose path begins with `swarm`, `nodes` or `berth`.
+    fn answer<'a>(
+        &'a self,
+        method: &'a str,
+        path: &'a [&'a str],
+        query: &'a str,
+        body: &'a [u8],
+    ) -> HostsAnswer<'a>;
+
+    /// The id of this host among them; `None` while it belongs to none.
+    fn own_id(&self) -> Option<String>;
 }
 
 /// TCP ports of the API. There is none without TLS: who reaches the API is root on this host.

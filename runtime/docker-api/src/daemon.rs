@@ -1,19 +1,19 @@
 //! An engine with its API: started and ended in the right order.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_engine::{Engine, EngineConfig, ShutdownMode};
 use berth_wire::failure::chain;
 use tokio::net::UnixListener;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::config::ApiConfig;
 use crate::error::DaemonError;
 use crate::http::Api;
+use crate::socket::SocketFile;
 use crate::{front, socket};
 
 /// A running engine that answers Docker's clients. Dropping it without [`Daemon::shutdown`] leaves containers running, as a
@@ -21,11 +21,12 @@ use crate::{front, socket};
 #[derive(Debug)]
 pub struct Daemon {
     engine: Engine,
+    api: Arc<Api>,
     stop: watch::Sender<bool>,
     server: JoinHandle<()>,
     /// Says that the front has ended by itself.
     front_lost: watch::Receiver<bool>,
-    socket: PathBuf,
+    socket: JoinHandle<SocketFile>,
     tcp_addrs: Vec<SocketAddr>,
 }
 
@@ -40,24 +41,28 @@ impl Daemon {
         let tcp = socket::bind_tcp(config.tcp.as_ref()).await?;
         let tcp_addrs = tcp.as_ref().map(socket::TcpPorts::addrs).unwrap_or_default();
         let listener = socket::bind(&config.socket, config.socket_group.as_deref()).await?;
+        let file = SocketFile::new(config.socket.clone(), config.socket_group.clone());
         let listeners = Listeners::open(&config, &engine, listener, tcp)?;
-        let engine = Engine::start(engine).await.inspect_err(|_| {
-            // Nobody will answer there.
-            drop(std::fs::remove_file(&config.socket));
-        })?;
+        // When it does not start nobody will answer there.
+        let engine = Engine::start(engine).await.inspect_err(|_| file.remove())?;
         let api = Arc::new(Api::new(engine.handle().clone(), &config));
         let (stop, stopped) = watch::channel(false);
-        match listeners.serve(api, stopped).await {
+        let (renewed, listeners_to_come) = mpsc::channel(1);
+        match listeners
+            .serve(Arc::clone(&api), listeners_to_come, stopped.clone())
+            .await
+        {
             Ok((server, front_lost)) => Ok(Self {
                 engine,
+                api,
                 stop,
                 server,
                 front_lost,
-                socket: config.socket,
+                socket: tokio::spawn(file.keep(renewed, stopped)),
                 tcp_addrs,
             }),
             Err(error) => {
-                drop(std::fs::remove_file(&config.socket));
+                file.remove();
                 if let Err(left) = engine.shutdown(ShutdownMode::KeepContainers).await {
                     tracing::warn!(error = chain(&left), "the engine did not end cleanly");
                 }
@@ -95,8 +100,11 @@ impl Daemon {
         self.stop.send_replace(true);
         // Clients that wait for a container hear of its end before the engine is gone.
         let closed = self.engine.close(mode).await;
+        self.api.let_go(socket::DRAIN_TIMEOUT).await;
         drop(self.server.await);
-        drop(std::fs::remove_file(&self.socket));
+        if let Ok(file) = self.socket.await {
+            file.remove();
+        }
         Ok(closed.end().await?)
     }
 }
@@ -124,14 +132,15 @@ impl Listeners {
     async fn serve(
         self,
         api: Arc<Api>,
+        renewed: mpsc::Receiver<UnixListener>,
         stop: watch::Receiver<bool>,
     ) -> Result<(JoinHandle<()>, watch::Receiver<bool>), DaemonError> {
         let (lose, lost) = watch::channel(false);
         let server = match self {
-            Self::Own(listener, tcp) => tokio::spawn(socket::serve(listener, tcp, api, stop)),
+            Self::Own(listener, tcp) => tokio::spawn(socket::serve((listener, renewed), tcp, api, stop)),
             Self::Front(process) => {
                 let (ready, is_ready) = oneshot::channel();
-                let server = tokio::spawn(process.attend(api, stop, ready, lose));
+                let server = tokio::spawn(process.attend(api, renewed, stop, ready, lose));
                 if let Err(error) = front::wait_ready(is_ready).await {
                     // What it said is in the log by then.
                     drop(timeout(front::END_TIME, server).await);

@@ -7,7 +7,7 @@ pub(crate) mod stats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_engine::{Attachment, Container, Health, NetworkState, Paths, SHORT_ID, Status, clock};
+use berth_engine::{Attachment, Container, Health, NetworkState, Paths, SHORT_ID, Status, clock, pseudo};
 use berth_plan::{Labels, Network};
 use berth_wire::docker::{
     ContainerInspect, ContainerState, ContainerSummary, EndpointIpam, EndpointSettings, GraphDriver,
@@ -210,7 +210,11 @@ fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
         return BTreeMap::new();
     }
     if container.spec.network != Network::Bridge {
-        return BTreeMap::from([(mode.to_owned(), EndpointSettings::default())]);
+        let settings = EndpointSettings {
+            network_id: pseudo(mode).map(|(_, id)| id.to_owned()).unwrap_or_default(),
+            ..EndpointSettings::default()
+        };
+        return BTreeMap::from([(mode.to_owned(), settings)]);
     }
     let short: String = container.id.chars().take(SHORT_ID).collect();
     let one = |attachment: &Attachment| {

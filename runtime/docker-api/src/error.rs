@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use berth_engine::{CredentialsError, EngineError};
+use berth_engine::{CredentialsError, EngineError, SECOND_ENGINE};
 use berth_wire::docker::DetachKeysError;
 
 use crate::filters::FilterError;
@@ -28,7 +28,7 @@ pub enum DaemonError {
         source: io::Error,
     },
     /// Another daemon answers on the socket.
-    #[error("socket {path} is in use by a running daemon", path = .0.display())]
+    #[error("socket {path} is in use by a running daemon: {SECOND_ENGINE}", path = .0.display())]
     SocketInUse(PathBuf),
     /// Something that is not a socket is at the socket's path.
     #[error("socket {path}: a file that is not a socket is in the way", path = .0.display())]
@@ -76,6 +76,8 @@ pub(crate) enum Failure {
     LogNotKept,
     #[error("invalid value {value:?} of parameter {name}")]
     BadParameter { name: &'static str, value: String },
+    #[error("`since` time ({since}) cannot be after `until` time ({until})")]
+    SinceAfterUntil { since: String, until: String },
     #[error(transparent)]
     Filter(#[from] FilterError),
     #[error("Content-Type specified ({0}) must be 'application/json'")]
@@ -120,7 +122,7 @@ pub(crate) enum Failure {
     #[error(transparent)]
     BadDetachKeys(#[from] DetachKeysError),
     #[error("too many attached clients, the limit is {0}")]
-    TooManyAttached(usize),
+    TooManyAttached(u32),
     #[error("the engine is shutting down")]
     Stopping,
 }

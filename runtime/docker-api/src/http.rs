@@ -2,15 +2,18 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use berth_buildkit::BuildKit;
-use berth_engine::EngineHandle;
+use berth_engine::{EngineHandle, TransferPlaces};
+use berth_tls::CertificateEnd;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 
-use crate::config::ApiConfig;
+use crate::config::{ApiConfig, Hosts};
 use crate::error::Failure;
 use crate::http::params::Params;
 use crate::version::{API_MINOR, API_VERSION, MIN_API_MINOR};
@@ -18,6 +21,7 @@ use crate::version::{API_MINOR, API_VERSION, MIN_API_MINOR};
 pub(crate) use build::{REGISTRIES, SECRETS};
 pub(crate) use buildkit::SESSION;
 pub(crate) use registry::CREDENTIALS;
+pub(crate) use send_room::SendRoom;
 pub(crate) use transfer::Hangup;
 pub(crate) use unread::DrainOnDrop;
 pub(crate) use upgrade::{Duplex, UpgradedStream};
@@ -36,6 +40,7 @@ mod error;
 mod events;
 mod exchange;
 mod exec;
+mod hosts;
 mod image_routes;
 mod images;
 mod lifecycle;
@@ -49,6 +54,8 @@ mod quirks;
 mod registry;
 mod resize;
 mod search;
+mod send_room;
+mod session;
 mod stats;
 mod system;
 mod top;
@@ -69,7 +76,12 @@ pub(crate) struct Api {
     /// Places for attached clients, whose connections are no longer counted by the listener.
     attach_places: Arc<Semaphore>,
     /// Places for archives that come in or go out.
-    transfer_places: Arc<Semaphore>,
+    transfers: TransferPlaces,
+    /// Of the TCP ports.
+    certificate: Option<CertificateEnd>,
+    hosts: Option<Arc<dyn Hosts>>,
+    /// The engine stops: attached clients are to be let go.
+    stop: watch::Sender<bool>,
 }
 
 impl Api {
@@ -84,14 +96,29 @@ impl Api {
             buildkit: BuildKit::new(engine.clone(), identity.version.clone()),
             engine,
             identity,
-            attach_places: Arc::new(Semaphore::new(MAX_ATTACHED)),
-            transfer_places: Arc::new(Semaphore::new(transfer::MAX_TRANSFERS)),
+            attach_places: Arc::new(Semaphore::new(MAX_ATTACHED as usize)),
+            transfers: TransferPlaces::new(transfer::MAX_TRANSFERS),
+            certificate: config
+                .tcp
+                .as_ref()
+                .map(|tcp| CertificateEnd::watch("engine", &tcp.tls.cert)),
+            hosts: config.hosts.clone(),
+            stop: watch::Sender::new(false),
+        }
+    }
+
+    /// Ends what connections have become. Those whose process has ended get all that it said; others are told that there is more.
+    pub(crate) async fn let_go(&self, within: Duration) {
+        self.stop.send_replace(true);
+        let all = self.attach_places.acquire_many(MAX_ATTACHED);
+        if timeout(within, all).await.is_err() {
+            tracing::debug!("clients were still attached when the engine stopped");
         }
     }
 }
 
 /// Attached clients at once; further ones are refused.
-const MAX_ATTACHED: usize = 1024;
+const MAX_ATTACHED: u32 = 1024;
 
 /// What the daemon says about itself.
 #[derive(Debug, Clone)]
@@ -193,6 +220,7 @@ async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["volumes", "prune"]) => volumes::prune(&api, &params, minor).await,
         ("GET", ["volumes", name]) => volumes::inspect(&api, name),
         ("DELETE", ["volumes", name]) => volumes::remove(&api, name, &params).await,
+        (_, ["swarm" | "nodes" | "berth", ..]) => hosts::answer(&api, &segments, request).await,
         (method, segments) => Err(unsupported(method, segments)),
     }
 }

@@ -13,8 +13,9 @@ mod socket;
 mod tls;
 mod version;
 
-pub use config::{ApiConfig, FrontUser, TcpConfig, TlsFiles};
+pub use config::{ApiConfig, FrontUser, Hosts, HostsAnswer, TcpConfig, TlsFiles};
 pub use daemon::Daemon;
 pub use error::DaemonError;
 pub use front::{FRONT_MODE, run as run_front};
+pub use socket::bind as bind_socket;
 pub use tls::TlsError;

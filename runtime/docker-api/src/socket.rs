@@ -32,10 +32,12 @@ use crate::http::websocket::is_own_page;
 use crate::http::{self, Api, DrainOnDrop, Hangup};
 use crate::tls::{Refused, Tls};
 
+pub(crate) use file::SocketFile;
 use gone::DisconnectWatch;
 use head_first::HeadFirst;
 use mended::RepairedStream;
 
+mod file;
 mod gone;
 mod head_first;
 mod mended;
@@ -66,8 +68,11 @@ const HELD: Duration = Duration::from_secs(2);
 /// How often is looked whether it has ended.
 const HELD_LOOK: Duration = Duration::from_millis(20);
 
-/// Takes the path: a socket that nobody answers on is replaced, a living one is not.
-pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
+/// Takes the path: a socket that nobody answers on is replaced, a living one is not. Besides root the group may use it.
+///
+/// # Errors
+/// When somebody answers there, or the path cannot be used.
+pub async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
     let begun = Instant::now();
     loop {
         match bind_now(path, group) {
@@ -230,9 +235,10 @@ struct ServerContext<A> {
     _alive: mpsc::Sender<()>,
 }
 
-/// Serves connections until told to stop, then lets open requests end for a moment.
+/// Serves connections until told to stop, then lets open requests end for a moment. The unix socket is served on the listener that
+/// came last.
 pub(crate) async fn serve<A: Respond>(
-    listener: UnixListener,
+    unix: (UnixListener, mpsc::Receiver<UnixListener>),
     tcp: Option<TcpPorts>,
     service: A,
     stop: watch::Receiver<bool>,
@@ -257,7 +263,7 @@ pub(crate) async fn serve<A: Respond>(
             listeners.spawn(serve_tcp(listener, ports.tls.clone(), server_context));
         }
     }
-    serve_unix(listener, server_context).await;
+    serve_unix(unix, server_context).await;
     drop(listeners.join_all().await);
     if tokio::time::timeout(DRAIN_TIMEOUT, all_gone.recv())
         .await
@@ -267,10 +273,21 @@ pub(crate) async fn serve<A: Respond>(
     }
 }
 
-async fn serve_unix<A: Respond>(listener: UnixListener, server_context: ServerContext<A>) {
-    while let Some(((stream, _), place)) =
-        next(&server_context, |context| listener.poll_accept(context)).await
-    {
+async fn serve_unix<A: Respond>(
+    (mut listener, mut renewed): (UnixListener, mpsc::Receiver<UnixListener>),
+    server_context: ServerContext<A>,
+) {
+    loop {
+        let accepted = tokio::select! {
+            accepted = next(&server_context, |context| listener.poll_accept(context)) => accepted,
+            Some(new) = renewed.recv() => {
+                listener = new;
+                continue;
+            }
+        };
+        let Some(((stream, _), place)) = accepted else {
+            return;
+        };
         let server_context = server_context.clone();
         tokio::spawn(async move {
             let disconnect = DisconnectWatch::of(&stream);
@@ -318,10 +335,11 @@ where
     A: Respond,
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let hangup = Hangup::default();
+    let (hangup, room) = (Hangup::default(), disconnect.room());
     let (working, at_work) = watch::channel(false);
     let service = service_fn(|request: Request<Incoming>| {
-        let request = request.map(DrainOnDrop::new);
+        let mut request = request.map(DrainOnDrop::new);
+        request.extensions_mut().insert(room.clone());
         let (service, hangup, working) = (server_context.service.clone(), hangup.clone(), working.clone());
         async move {
             working.send_replace(true);

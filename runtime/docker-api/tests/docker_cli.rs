@@ -108,6 +108,7 @@ impl World {
             front: None,
             version: "0.0.0-test".to_owned(),
             git_commit: String::new(),
+            hosts: None,
         };
         let started = Daemon::start(api, self.engine()).await;
         started.expect("the engine starts")
@@ -120,6 +121,7 @@ impl World {
             executable: std::env::current_exe().expect("this executable"),
             bridge: self.tag.clone(),
             subnet: Some("10.213.0.0/24".to_owned()),
+            address_pools: Vec::new(),
             mtu: None,
             registries: berth_engine::RegistryOptions::default(),
             table: self.tag.clone(),

@@ -1,6 +1,7 @@
 //! What is known and decided, without touching the machine: containers, networks and names, the life of a container, health,
 //! restarts, and what the event loop is told. It knows nothing of the other two levels.
 
+pub(crate) mod address_pool;
 pub(crate) mod attachments;
 pub(crate) mod boot_order;
 pub(crate) mod build;
@@ -13,6 +14,7 @@ pub(crate) mod drain;
 pub(crate) mod error;
 pub(crate) mod execs;
 pub(crate) mod health;
+pub(crate) mod holdings;
 pub(crate) mod image_names;
 pub(crate) mod inputs;
 pub(crate) mod lifecycle;
@@ -21,10 +23,10 @@ pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod network_failure;
 pub(crate) mod networks;
+pub(crate) mod places;
 pub(crate) mod processes;
 pub(crate) mod registration;
 pub(crate) mod restart;
-pub(crate) mod service_names;
 pub(crate) mod services;
 pub(crate) mod subnet;
 pub(crate) mod update;

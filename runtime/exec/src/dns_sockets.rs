@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use berth_plan::Endpoint;
 
@@ -52,14 +52,11 @@ pub fn open_names(namespace: BorrowedFd<'_>) -> Result<NameSockets, NetworkError
 /// The port of name servers.
 const PORT: u16 = 53;
 
-/// Opens the sockets of a resolver for all containers of a bridge. It has a place of its own there, as a container has, so
-/// neither the ports of the host nor its firewall are in the way. The place is there as long as the sockets.
-///
-/// # Errors
-/// When the bridge is not there or the kernel refuses.
-pub fn open_neighbour(endpoint: &Endpoint) -> Result<NameSockets, NetworkError> {
+/// Opens the sockets of a resolver in a network namespace of their own, which is a neighbour of the containers of a bridge.
+pub(crate) fn open_neighbour(endpoint: &Endpoint) -> Result<(NameSockets, OwnedFd), NetworkError> {
     let namespace = connect(endpoint)?;
-    in_namespace(namespace.as_fd(), || {
+    let sockets = in_namespace(namespace.as_fd(), || {
         open(SocketAddrV4::new(endpoint.address, PORT))
-    })
+    })?;
+    Ok((sockets, namespace))
 }

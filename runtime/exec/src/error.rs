@@ -116,6 +116,16 @@ pub enum ExecError {
 }
 
 impl ExecError {
+    /// Whether an interface or a table is not there that an engine makes when it starts.
+    pub(crate) fn is_of_something_gone(&self) -> bool {
+        let Self::Network(error) = self else {
+            return false;
+        };
+        let said = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
+        let said = said.and_then(io::Error::raw_os_error);
+        matches!(error, NetworkError::NoInterface { .. }) || matches!(said, Some(libc::ENOENT | libc::ENODEV))
+    }
+
     /// Names what was being done.
     pub(crate) fn io<E: Into<io::Error>>(doing: impl Into<String>) -> impl FnOnce(E) -> Self {
         let doing = doing.into();

@@ -55,6 +55,7 @@ pub fn facts() -> Result<Facts, ExecError> {
         users: None,
         kernel_release: name.release().to_string_lossy().into_owned(),
         hostname: name.nodename().to_string_lossy().into_owned(),
+        data_dir: PathBuf::new(),
     })
 }
 

@@ -3,13 +3,10 @@
 //! rule that leaves the packets of our bridges to our own table. `iptables` writes it, the program that everybody else who
 //! uses the chain has too, in whichever of its two ways this host works.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::process::Command;
-use std::sync::{Mutex, Weak};
-use std::thread;
-use std::time::Duration;
 
-use crate::error::ExecError;
 use crate::netlink::NetworkError;
 use crate::nft::{self, NetworkConfig};
 
@@ -50,9 +47,6 @@ const OF_OWNER: &str = "DOCKER-USER";
 /// Longest name of a chain.
 const NAME_LIMIT: usize = 28;
 
-/// Between two looks at whether somebody has changed the rules: a firewall that is switched on or loaded anew forgets ours.
-const LOOK: Duration = Duration::from_secs(5);
-
 /// Has the host's firewall let the packets of these networks through. Without such a firewall nothing is done.
 pub(crate) fn admit(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     trust(networks)?;
@@ -72,9 +66,12 @@ pub(crate) fn retire(table: &str) -> Result<(), NetworkError> {
 
 /// Puts the bridges into firewalld's zone, where it runs. One that its owner has put into another zone stays there.
 pub(crate) fn trust(networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+    let Some(rules) = nft::OtherRules::of(FIREWALLD_TABLE)? else {
+        return Ok(());
+    };
     for network in networks {
         let name = &network.bridge.name;
-        if nft::names_interface(FIREWALLD_TABLE, name)? == Some(false) {
+        if !rules.name(name) {
             let interface = format!("--change-interface={name}");
             run(FIREWALLD, &[&format!("--zone={ZONE}"), &interface])?;
         }
@@ -108,15 +105,15 @@ impl Family {
                 Err(error) => self.call(&["-S", &chain]).map_err(|_| error)?,
             },
         };
-        if !there
-            .lines()
-            .filter(|line| line.starts_with("-A "))
-            .eq(wanted.iter())
-        {
-            self.call(&["-F", &chain])?;
-            for rule in &wanted {
-                self.call(&rule.split(' ').collect::<Vec<_>>())?;
-            }
+        // All of them accept: their order does not matter.
+        let there: BTreeSet<&str> = there.lines().filter(|line| line.starts_with("-A ")).collect();
+        let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
+        for rule in there.difference(&wanted) {
+            let words = rule.split(' ').skip(1);
+            self.call(&std::iter::once("-D").chain(words).collect::<Vec<_>>())?;
+        }
+        for rule in wanted.difference(&there) {
+            self.call(&rule.split(' ').collect::<Vec<_>>())?;
         }
         self.place(&rules, &chain)
     }
@@ -161,37 +158,6 @@ impl Family {
     fn call(self, arguments: &[&str]) -> Result<String, NetworkError> {
         run(self.program, &[&["-w", PATIENCE], arguments].concat())
     }
-}
-
-/// Looks after the rules as long as there are networks, on a thread of its own.
-pub(crate) fn watch(table: &str, networks: Weak<Mutex<Vec<NetworkConfig>>>) -> Result<(), ExecError> {
-    let table = table.to_owned();
-    let look = move || {
-        let (mut seen, mut warned) = (None, false);
-        while let Some(networks) = networks.upgrade() {
-            let now = nft::generation().ok();
-            if now != seen {
-                // Held, so that what is taken back at the end does not come again.
-                let held = crate::launch::lock(&networks);
-                if !held.is_empty()
-                    && let Err(error) = admit(&table, &held)
-                    && !std::mem::replace(&mut warned, true)
-                {
-                    tracing::warn!(%error, "the host's firewall may drop packets of containers");
-                }
-                drop(held);
-                // Our own changes count too.
-                seen = nft::generation().ok();
-            }
-            drop(networks);
-            thread::park_timeout(LOOK);
-        }
-    };
-    thread::Builder::new()
-        .name("firewall".to_owned())
-        .spawn(look)
-        .map(drop)
-        .map_err(ExecError::io("starting a thread"))
 }
 
 fn chain(table: &str) -> String {

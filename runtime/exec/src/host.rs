@@ -20,8 +20,9 @@ use rustix::fs::OFlags;
 use crate::dns_sockets::{self, NameSockets};
 use crate::error::ExecError;
 use crate::netlink::{self, Protocol};
-use crate::nft::{self, Published};
+use crate::nft::Published;
 use crate::ports::{self, Reservation};
+use crate::published_ports::{PortRow, PublishedPorts};
 use crate::service_sockets::{ServiceSocket, open_services};
 
 pub(crate) use cgroup::{empty, processes, remove_shared};
@@ -60,7 +61,7 @@ pub(crate) struct StepFailure {
 /// The step that failed; nothing is undone.
 pub(crate) fn carry_out(
     steps: &[HostStep],
-    table: &str,
+    table: &PublishedPorts,
     begun: Option<NewNetwork>,
 ) -> Result<HostResources, StepFailure> {
     let mut made = HostResources::default();
@@ -80,13 +81,15 @@ pub(crate) fn carry_out(
     };
     let mut place = 0;
     while let Some(step) = steps.get(place) {
-        let ports: Vec<Published> = steps[place..].iter().map_while(published).collect();
+        let ports: Vec<PortRow> = steps[place..].iter().map_while(published).collect();
         if ports.is_empty() {
             carry_out_one(step, &mut made, &mut network).map_err(|error| failed(place, error))?;
             place += 1;
         } else {
-            // All ports in one transaction.
-            nft::publish(table, &ports).map_err(|error| failed(place, error.into()))?;
+            // All ports together.
+            let free = ports.iter().try_for_each(PortRow::check_free);
+            free.and_then(|()| table.publish(&ports))
+                .map_err(|error| failed(place, error.into()))?;
             place += ports.len();
         }
     }
@@ -189,24 +192,26 @@ pub(crate) fn reserve(step: &HostStep) -> Result<Option<Reservation>, ExecError>
 }
 
 /// What a step publishes, if it does.
-pub(crate) fn published(step: &HostStep) -> Option<Published> {
+pub(crate) fn published(step: &HostStep) -> Option<PortRow> {
     let HostStep::Publish {
         protocol,
         host_address,
         host_port,
         address,
         port,
+        more,
     } = step
     else {
         return None;
     };
-    Some(Published {
+    let first = Published {
         protocol: protocol_of(*protocol),
         host_address: *host_address,
         host_port: *host_port,
         address: *address,
         port: *port,
-    })
+    };
+    Some(PortRow { first, more: *more })
 }
 
 pub(crate) fn protocol_of(protocol: berth_plan::Protocol) -> Protocol {
@@ -271,7 +276,7 @@ mod tests {
             write(&folder.path().join("file")),
             write(Path::new("/nowhere/file")),
         ];
-        let failed = carry_out(&steps, "none", None).unwrap_err();
+        let failed = carry_out(&steps, &PublishedPorts::new("none"), None).unwrap_err();
         assert_eq!((failed.place, failed.begun), (1, 2));
         assert_eq!(failed.source.to_string(), "writing /nowhere/file");
     }

@@ -2,13 +2,14 @@
 //! loses its parent. It ends when the command does, as the command did.
 
 use std::ffi::OsString;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, exit};
+use std::process::exit;
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+
+use crate::spawn::UnblockedCommand;
 
 /// As shells have it: the command is not there.
 const NOT_FOUND: i32 = 127;
@@ -30,18 +31,15 @@ pub fn run(words: impl Iterator<Item = OsString>) -> ! {
     if all.thread_block().is_err() {
         exit(NOT_EXECUTABLE);
     }
-    // A group of its own: what a terminal sends reaches it once, not twice. It inherits what its thread blocks.
-    let mut command = Command::new(&program);
-    command.args(words).process_group(0);
-    let unblocked = std::thread::spawn(move || {
-        SigSet::empty().thread_set_mask()?;
-        command.spawn()
-    });
-    let child = unblocked
-        .join()
-        .unwrap_or_else(|_| Err(std::io::ErrorKind::Other.into()));
-    let child = match child {
-        Ok(child) => Pid::from_raw(child.id().cast_signed()),
+    // A group of its own: what a terminal sends reaches it once, not twice.
+    let start = UnblockedCommand {
+        program: &program,
+        words: words.collect(),
+        streams: [None; 3],
+        has_own_group: true,
+    };
+    let child = match start.spawn() {
+        Ok(child) => child,
         Err(error) => {
             // Nobody else can say it: the start itself has gone well.
             let text = format!("init: exec {}: {error}\n", program.to_string_lossy());
@@ -51,8 +49,6 @@ pub fn run(words: impl Iterator<Item = OsString>) -> ! {
         }
     };
     give_terminal(child);
-    // The signal of a command that ended at once may have gone to the other thread, which ignored it.
-    reap(child);
     loop {
         match all.wait() {
             Ok(Signal::SIGCHLD) => reap(child),

@@ -11,6 +11,7 @@ mod poller;
 mod start;
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,7 @@ pub(crate) use start::{START_DEADLINE, parse_plan};
 use client::Client;
 use container::{Container, Phase, Watched};
 use daemon::Daemon;
+use log_file::LogFile;
 use orphans::OrphanGroups;
 use poller::{Poller, Source};
 
@@ -35,6 +37,12 @@ const TICK: Duration = Duration::from_millis(50);
 
 /// What is read of a stream at a time: one container's turn, then it is the next one's.
 const CHUNK: usize = 64 * 1024;
+
+/// The most logs of containers that are gone which wait for room to tell of missing lines; for another one the last is given up.
+const MAX_UNSETTLED: usize = 1024;
+
+/// What lists of processes show.
+pub(crate) const NAME: &CStr = c"berth-keeper";
 
 /// The kernel kills it for memory after everything else. Without the right to ask for that it stays as it is.
 const LAST_TO_DIE: &str = "-999";
@@ -55,6 +63,8 @@ struct Keeper {
     helpers: BTreeMap<u64, Watched>,
     next_helper: u64,
     orphan_groups: OrphanGroups,
+    /// Logs of containers that are gone, which lack lines and had no room to say so.
+    unsettled: Vec<LogFile>,
     /// Something has a deadline.
     timed: bool,
     /// Ends when the last container has.
@@ -97,7 +107,7 @@ fn set_up() -> Result<Keeper, Errno> {
     rustix::process::setsid()?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     rustix::process::chdir(c"/")?;
-    rustix::thread::set_name(c"berth-keeper")?;
+    rustix::thread::set_name(NAME)?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let _ = std::fs::write("/proc/self/oom_score_adj", LAST_TO_DIE);
     let open_files = many_files();
@@ -114,6 +124,7 @@ fn set_up() -> Result<Keeper, Errno> {
         helpers: BTreeMap::new(),
         next_helper: 0,
         orphan_groups: OrphanGroups::default(),
+        unsettled: Vec::new(),
         timed: false,
         ending: false,
         buffer: vec![0; CHUNK],
@@ -184,19 +195,35 @@ impl Keeper {
                 }
             }
         }
-        let late: Vec<u64> = self
-            .clients
-            .iter()
-            .filter(|(_, client)| client.is_late(now))
-            .map(|(n, _)| *n)
-            .collect();
-        for number in late {
-            self.remove_client(number, client::CloseReason::Cut);
-        }
         timed |= self.end_half_closed(now);
-        timed |= self.clients.values().any(Client::is_timed);
         timed |= self.orphan_groups.remain();
+        timed |= self.settle_logs(now);
         self.timed = timed;
+    }
+
+    /// Has logs tell of the lines that they lack. True while some have no room for it.
+    fn settle_logs(&mut self, now: Instant) -> bool {
+        self.unsettled.retain_mut(|log| !log.settle(now));
+        let mut lacking = !self.unsettled.is_empty();
+        for log in self
+            .containers
+            .values_mut()
+            .filter_map(|container| container.log.as_mut())
+        {
+            lacking |= !log.settle(now);
+        }
+        lacking
+    }
+
+    /// Lets go of a container.
+    fn take_out(&mut self, id: &str) -> Option<Container> {
+        let mut container = self.containers.remove(id)?;
+        if let Some(log) = container.log.take().filter(LogFile::lacks_lines) {
+            self.unsettled.truncate(MAX_UNSETTLED - 1);
+            self.unsettled.push(log);
+            self.timed = true;
+        }
+        Some(container)
     }
 
     /// The process has ended: its streams are read to their ends, then its end is told.
@@ -244,7 +271,7 @@ impl Keeper {
         let forgotten = container.forgotten;
         self.end_clients(id);
         if forgotten {
-            self.containers.remove(id);
+            self.take_out(id);
             return;
         }
         self.notify_daemon(&Message::Exited {
@@ -264,7 +291,7 @@ impl Keeper {
 
     /// A start that came to nothing: its clients wait on, for the next one or for being forgotten.
     fn drop_container(&mut self, id: &str) {
-        if let Some(mut container) = self.containers.remove(id) {
+        if let Some(mut container) = self.take_out(id) {
             container.drop_streams(&mut self.poller);
         }
     }

@@ -1,15 +1,30 @@
-//! The daemon's side: host steps, the plan to the keeper, and what the keeper tells.
+//! The daemon's side of a start: it carries out the host's part of a plan, sends the rest to the keeper, and hears how containers end.
+//!
+//! ```text
+//!   engine ── host steps ──► bridge, nftables, cgroups, ports     (undone here if anything fails)
+//!      │
+//!      └── plan, descriptors ──► keeper ── clone ──► stage ── exec ──► process 1
+//!                                  │
+//!      ◄──────── Started, Exited ──┘
+//! ```
+//!
+//! The engine never clones a container itself. The kernel ends or orphans the children of a process that dies, so an engine that was
+//! the parent could not be restarted under running containers. One keeper for all is small, speaks a versioned protocol, and outlives
+//! any number of engines; the next one connects to it and adopts what runs. A keeper for each container, as other runtimes have, would
+//! cost a process for each.
 
 mod connection;
 mod groups;
 mod keeper_process;
 mod networks;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Seek, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -23,21 +38,29 @@ use crate::dns_sockets::NameSockets;
 use crate::error::{ExecError, LaunchError, Unusable};
 use crate::firewall;
 use crate::host::{self, HostResources, NewNetwork};
+use crate::keepers::LivingKeeper;
 use crate::log::from_nanos;
 use crate::memfd::seal;
-use crate::netlink::{self, BridgeConfig};
+use crate::netlink::BridgeConfig;
+use crate::places::{Inside, Places};
 use crate::ports::Reservation;
 use crate::protocol::{Ask, Ended, Failure, Known, MAX_ID, Response};
+use crate::published_ports::PublishedPorts;
 use crate::root::Root;
 use crate::service_sockets::ServiceSocket;
 use crate::{nft, rollback};
 use connection::Connection;
 use keeper_process::KeeperProcess;
+use upkeep::Bridges;
+pub use upkeep::LastLook;
 
 /// Reports on their way to the engine; at the bound the keeper keeps the next ones.
 const REPORTS: usize = 1024;
 
 const SIGKILL: i32 = 9;
+
+/// Only asks whether there is somebody to send a signal to.
+const NO_SIGNAL: i32 = 0;
 
 /// Where an engine works, and with which names.
 #[derive(Debug, Clone)]
@@ -116,6 +139,16 @@ pub struct Attach {
     pub raw: bool,
 }
 
+/// The daemon's end of a process's streams: output comes in frames of Docker's format unless it is to be raw, what is written is
+/// input.
+#[derive(Debug)]
+pub struct AttachedSocket {
+    /// A stream socket.
+    pub socket: OwnedFd,
+    /// The process waits for whoever reads here. Without it an earlier keeper cuts off a reader that takes nothing for 10 seconds.
+    pub is_patient: bool,
+}
+
 /// Starts containers and looks after them. Dropping it leaves them running, as a crash does.
 #[derive(Debug)]
 pub struct Launcher {
@@ -126,13 +159,20 @@ pub struct Launcher {
     /// The reserved ports of each container.
     ports: Mutex<BTreeMap<String, Vec<Reservation>>>,
     /// All networks, the engine's own first.
-    networks: Arc<Mutex<Vec<nft::NetworkConfig>>>,
+    networks: Mutex<Vec<nft::NetworkConfig>>,
+    bridges: Bridges,
+    /// Where the containers are in them.
+    places: Places,
+    published: PublishedPorts,
+    guards: Mutex<nft::Guards>,
     /// Sockets of resolvers that nobody has taken yet, by container.
     names: Mutex<BTreeMap<String, NameSockets>>,
     /// The same for those of linked services.
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
     /// Addresses of containers that have ended.
     left: LeftAddresses,
+    /// The keeper is one of an earlier release, which does not wait for slow clients.
+    is_hurried: AtomicBool,
 }
 
 /// A panic elsewhere has left nothing half-done here: every change is one insertion or removal.
@@ -141,39 +181,49 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Launcher {
-    /// Makes the host ready, and finds the keeper or starts one. `on_report` is called by a thread of its own; while it
-    /// does not return nothing more is reported.
+    /// Makes the host ready, and finds the keeper or starts one. `lost` is one whose socket is gone. `on_report` is called by a
+    /// thread of its own; while it does not return nothing more is reported.
     ///
     /// # Errors
     /// What the host lacks or refuses.
     pub fn open(
         config: HostConfig,
+        lost: Option<LivingKeeper>,
         on_report: impl FnMut(Report) + Send + 'static,
     ) -> Result<(Self, Vec<Adopted>), ExecError> {
-        let is_first = netlink::ensure_bridge(&config.bridge)?;
-        nft::ensure_table(&config.table, &config.bridge)?;
-        let own = config.bridge.clone();
+        let networks = vec![nft::NetworkConfig::new(config.bridge.clone())];
+        let bridges = Bridges::default();
+        let is_first = bridges.make(&networks[0])?;
+        let was_whole = nft::is_whole(&config.table, &networks)?;
+        nft::ensure_networks(&config.table, &networks)?;
+        if !was_whole {
+            // Somebody may have removed all tables of the host while there was no engine.
+            nft::Guards::kept(&config.run_dir).restore()?;
+        }
+        let guards = nft::Guards::find()?;
+        guards.keep(&config.run_dir);
         let (reports, queue) = sync_channel(REPORTS);
         thread::Builder::new()
             .name("reports".to_owned())
             .spawn(move || pass_on(&queue, on_report))
             .map_err(ExecError::io("starting a thread"))?;
-        let mut keeper = KeeperProcess::default();
+        let mut keeper = KeeperProcess::new(lost);
         let (connection, known) = keeper.connect(&config, &reports)?;
-        let networks = vec![nft::NetworkConfig::new(own)];
         // The first container is to have a way out at once; what else there may be is looked after beside.
         if let Err(error) = firewall::trust(&networks) {
             tracing::warn!(%error, "the host's firewall may drop packets of containers");
         }
-        let networks = Arc::new(Mutex::new(networks));
-        firewall::watch(&config.table, Arc::downgrade(&networks))?;
         let launcher = Self {
+            published: PublishedPorts::new(&config.table),
+            guards: Mutex::new(guards),
             config,
             reports,
             keeper: Mutex::new(keeper),
             connection: Mutex::new(connection),
             ports: Mutex::new(BTreeMap::new()),
-            networks,
+            networks: Mutex::new(networks),
+            bridges,
+            places: Places::default(),
             names: Mutex::new(BTreeMap::new()),
             services: Mutex::new(BTreeMap::new()),
             left: if is_first {
@@ -181,6 +231,7 @@ impl Launcher {
             } else {
                 LeftAddresses::after_another_daemon(Instant::now())
             },
+            is_hurried: AtomicBool::new(false),
         };
         Ok((launcher, known.into_iter().map(adopted).collect()))
     }
@@ -229,29 +280,21 @@ impl Launcher {
                 reason: "the id is too long".to_owned(),
             });
         }
-        let made = host::carry_out(&plan.host, &self.config.table, network);
         let HostResources {
             network,
             users,
             ports,
             names,
             services,
-        } = match made {
-            Ok(made) => made,
-            Err(failed) => {
-                self.undo(plan, failed.begun);
-                let step = plan.host.get(failed.place);
-                return Err(LaunchError::Host {
-                    step: step.map(ToString::to_string).unwrap_or_default(),
-                    source: failed.source,
-                });
-            }
-        };
+        } = self.prepare_host(plan, network)?;
         self.forget_old_flows(rollback::addresses(&plan.host));
         let started = self.hand_over(plan, Some(&root), network.as_ref(), users.as_ref());
         drop((network, users));
         drop(root);
-        if started.is_ok() {
+        if let Ok(started) = &started {
+            let endpoints = rollback::endpoints(&plan.host).cloned().collect();
+            self.places
+                .set(&plan.id, Inside::Container(started.pid), endpoints);
             lock(&self.ports).insert(plan.id.clone(), ports);
             if let Some(names) = names {
                 lock(&self.names).insert(plan.id.clone(), names);
@@ -266,6 +309,29 @@ impl Launcher {
         started
     }
 
+    /// Carries out the host's steps. What somebody has taken away from all containers is made anew then.
+    fn prepare_host(&self, plan: &Plan, network: Option<NewNetwork>) -> Result<HostResources, LaunchError> {
+        let carry_out = |network| {
+            let made = host::carry_out(&plan.host, &self.published, network);
+            made.inspect_err(|failed| self.undo(plan, failed.begun))
+        };
+        let made = match carry_out(network) {
+            Err(failed) if failed.source.is_of_something_gone() => {
+                self.mend();
+                carry_out(None)
+            }
+            made => made,
+        };
+        made.map_err(|failed| LaunchError::Host {
+            step: plan
+                .host
+                .get(failed.place)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            source: failed.source,
+        })
+    }
+
     /// Runs another process in a container that runs, by a plan of [`berth_plan::plan_exec`]. It is known by the id of its
     /// plan, and ends with the container. Returns when the command runs.
     ///
@@ -277,7 +343,7 @@ impl Launcher {
     }
 
     fn undo(&self, plan: &Plan, count: usize) {
-        if let Err(error) = rollback::undo(&plan.host[..count], &self.config.table) {
+        if let Err(error) = rollback::undo(&plan.host[..count], &self.published) {
             tracing::error!(container = plan.id, %error, "the host still holds parts of a container that did not start");
         }
     }
@@ -340,6 +406,18 @@ impl Launcher {
         done(&answer)
     }
 
+    /// Ends the wait of clients that are attached to a container which is removed.
+    ///
+    /// # Errors
+    /// When the keeper cannot be reached.
+    pub fn dismiss_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
+        // An earlier keeper would take the last words of its run from them.
+        if has_run && self.is_hurried.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.forget(id)
+    }
+
     /// Drops the record of an exit. For a container that the keeper does not know, ends the wait of attached clients.
     ///
     /// # Errors
@@ -365,18 +443,18 @@ impl Launcher {
             Response::NoTerminal => Err(ExecError::NoTerminal { id: id.to_owned() }),
             Response::Done => Ok(()),
             Response::Version(_)
+            | Response::Attached
             | Response::Started { .. }
             | Response::Failed(_)
             | Response::TooManyClients => Err(ExecError::Malformed),
         }
     }
 
-    /// A stream socket: output comes in frames of Docker's format unless it is to be raw, what is written is input. A container that does not
-    /// run yet is waited for. A client that takes nothing for 10 seconds while output waits for it is cut off.
+    /// The streams of a process. One that does not run yet is waited for.
     ///
     /// # Errors
     /// [`ExecError::TooManyClients`] at the keeper's bound.
-    pub fn attach(&self, id: &str, attach: Attach) -> Result<OwnedFd, ExecError> {
+    pub fn attach(&self, id: &str, attach: Attach) -> Result<AttachedSocket, ExecError> {
         let Attach {
             stdin,
             stdout,
@@ -389,9 +467,14 @@ impl Launcher {
             stdout,
             stderr,
             raw,
+            patient: true,
         };
         match self.ask(ask, &[])? {
-            (Response::Done, Some(socket)) => Ok(socket),
+            (answer @ (Response::Attached | Response::Done), Some(socket)) => {
+                let is_patient = answer == Response::Attached;
+                self.is_hurried.store(!is_patient, Ordering::Relaxed);
+                Ok(AttachedSocket { socket, is_patient })
+            }
             (Response::TooManyClients, _) => Err(ExecError::TooManyClients),
             _ => Err(ExecError::Malformed),
         }
@@ -402,8 +485,9 @@ impl Launcher {
     /// # Errors
     /// The first part that could not be undone; the others have been.
     pub fn cleanup(&self, plan: &Plan) -> Result<(), ExecError> {
+        self.places.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
-        let undone = rollback::undo(&plan.host, &self.config.table);
+        let undone = rollback::undo(&plan.host, &self.published);
         self.left.add(rollback::addresses(&plan.host), Instant::now());
         undone
     }
@@ -414,8 +498,9 @@ impl Launcher {
     /// # Errors
     /// The first part that could not be undone; the others have been.
     pub fn release(&self, plan: &Plan) -> Result<(), ExecError> {
+        self.places.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
-        rollback::release(&plan.host, &self.config.table)
+        rollback::release(&plan.host, &self.published)
     }
 
     /// Waits until the network of an ended container is gone: its address may be given away then.
@@ -454,6 +539,7 @@ impl Launcher {
         let ended = self.shutdown(false);
         lock(&self.ports).clear();
         let networks = std::mem::take(&mut *lock(&self.networks));
+        self.published.clear();
         let table = nft::remove_table(&self.config.table).map_err(ExecError::from);
         let firewall = firewall::retire(&self.config.table).map_err(ExecError::from);
         ended

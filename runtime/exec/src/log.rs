@@ -1,6 +1,11 @@
 //! The json-file log: output as one JSON object for each line.
 
+mod count;
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+pub(crate) use count::LineCount;
+pub use count::{ends, lines_before, lines_of};
 
 /// Longer lines are cut in pieces of at most this, in bytes, as Docker does.
 const MAX_LINE: usize = 16 * 1024;

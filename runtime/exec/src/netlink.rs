@@ -12,6 +12,8 @@ mod socket;
 mod subnets;
 #[cfg(test)]
 mod tests;
+mod ways;
+mod wiring;
 
 use std::fmt;
 use std::fs::File;
@@ -29,9 +31,12 @@ pub(crate) use inside::in_namespace;
 pub use inside::{join, namespace_of, reroute};
 pub(crate) use message::{Message, attribute, attributes, text};
 use route::Link;
+use setting::Settings;
 pub(crate) use setting::{get as get_setting, set as set_setting};
-pub(crate) use socket::{Family, Socket};
-pub use subnets::{Taken, taken_subnets};
+pub(crate) use socket::{Changes, Family, Socket};
+pub use subnets::{Taken, subnet_of_bridge, taken_subnets};
+pub use ways::{Way, ways_to};
+pub(crate) use wiring::{Port, Wiring};
 
 /// The kernel's limit for the name of an interface, in bytes.
 const INTERFACE_NAME_LIMIT: usize = 15;
@@ -437,6 +442,6 @@ fn quieten() -> Result<(), NetworkError> {
     let mut inside = Socket::open(Family::Route).map_err(failed())?;
     let _turn = inside::turn();
     // For the interfaces that are there and those that come: the kernel changes `default` with it.
-    setting::write_if_there("net/ipv6/conf/all/disable_ipv6", "1")?;
+    Settings::of_new().write_if_there("net/ipv6/conf/all/disable_ipv6", "1")?;
     route::set_up(&mut inside, route::LOOPBACK).map_err(failed())
 }

@@ -7,6 +7,7 @@ mod published;
 mod six;
 mod transaction;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
@@ -15,6 +16,7 @@ use expression::Expression::{
     TranslateByPort, Translated,
 };
 use expression::{Expression, Test};
+pub(crate) use forwarding::Guards;
 pub(crate) use names::{lead_names, lead_services};
 pub use published::Published;
 use published::{ANYWHERE, MAPS, SOMEWHERE};
@@ -101,12 +103,9 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     transaction.map(&SOMEWHERE);
     let six = six::rules(networks);
     six.maps().for_each(|map| transaction.map(map));
-    let with = |four: Vec<Vec<Expression>>, six: &[Vec<Expression>]| [four, six.to_vec()].concat();
-    transaction.chain("raw", RAW, &with(raw(networks), &six.raw));
-    transaction.chain("incoming", INCOMING, &with(translation(), &six.translation));
-    transaction.chain("outgoing", OUTGOING, &with(translation(), &six.translation));
-    transaction.chain("leaving", LEAVING, &with(leaving(networks), &six.leaving));
-    transaction.chain("forward", FORWARD, &forward(networks));
+    for (name, hook, rules) in chains(networks, &six) {
+        transaction.chain(name, hook, &rules);
+    }
     transaction
         .commit(&mut socket)
         .map_err(NetworkError::kernel(format!(
@@ -119,6 +118,67 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     Ok(())
 }
 
+/// Adds the rules of one more network. Those of the others are not written again: with hundreds of them that would take longer
+/// than all else.
+///
+/// # Errors
+/// When the kernel refuses.
+pub(crate) fn add_network(
+    table: &str,
+    before: &[NetworkConfig],
+    network: &NetworkConfig,
+) -> Result<(), NetworkError> {
+    let all = || [before, std::slice::from_ref(network)].concat();
+    let brings_ipv6 = network.ipv6.is_some() && before.iter().all(|other| other.ipv6.is_none());
+    let Some(own) = before.first().filter(|_| !brings_ipv6) else {
+        return ensure_networks(table, &all());
+    };
+    check_interface(&network.bridge.name)?;
+    let one = std::slice::from_ref(network);
+    let six = six::rules(one);
+    let mut transaction = Transaction::new(table);
+    transaction.prepend("raw", &open_to(own, one));
+    transaction.append("raw", &[hidden(one), six.raw].concat());
+    transaction.append("leaving", &[leaving(one), six.leaving].concat());
+    if network.internal {
+        transaction.prepend("forward", &forward(one));
+    } else {
+        transaction.append("forward", &forward(one));
+    }
+    if let Err(error) = transaction.commit(&mut open()?) {
+        tracing::debug!(%error, "the table is made anew");
+        return ensure_networks(table, &all());
+    }
+    forwarding::switch_on(&mut open()?, &forwarding::IPV4)
+}
+
+type Chain = (&'static str, Hook, Vec<Vec<Expression>>);
+
+/// All chains of the table.
+fn chains(networks: &[NetworkConfig], six: &six::Rules) -> [Chain; 5] {
+    let with = |four: Vec<Vec<Expression>>, six: &[Vec<Expression>]| [four, six.to_vec()].concat();
+    [
+        ("raw", RAW, with(raw(networks), &six.raw)),
+        ("incoming", INCOMING, with(translation(), &six.translation)),
+        ("outgoing", OUTGOING, with(translation(), &six.translation)),
+        ("leaving", LEAVING, with(leaving(networks), &six.leaving)),
+        ("forward", FORWARD, forward(networks)),
+    ]
+}
+
+/// Whether the table has as many rules as these networks need: somebody may have emptied it, or all tables of the host. More
+/// rules are their owner's.
+pub(crate) fn is_whole(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
+    let chains = chains(networks, &six::rules(networks));
+    let wanted: usize = chains.iter().map(|(_, _, rules)| rules.len()).sum();
+    let found = transaction::count_rules(&mut open()?, table);
+    found
+        .map(|found| found >= wanted)
+        .map_err(NetworkError::kernel(format!(
+            "reading the rules of nftables table {table:?}"
+        )))
+}
+
 /// Packets that must not come in at all, before anything is translated.
 fn raw(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
     let loopback = mask(LOOPBACK_PREFIX);
@@ -129,24 +189,34 @@ fn raw(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
         To(LOOPBACK_NETWORK, loopback),
         Drop,
     ]];
-    // What the host serves on the address of the engine's own network, which is the first, is for the others too.
     if let Some((own, others)) = networks.split_first() {
-        let open = others.iter().filter(|network| !network.internal);
-        rules.extend(open.map(|network| {
-            vec![
-                Ipv4,
-                CameFrom(network.bridge.name.clone(), Test::Is),
-                To(own.bridge.address.octets(), u32::MAX),
-                Accept,
-            ]
-        }));
+        rules.extend(open_to(own, others));
     }
-    // Containers are reached by their published ports only. Where they go out with their own addresses, answers come to
-    // those, and the chain of forwarded packets tells them from the rest.
+    rules.extend(hidden(networks));
+    rules
+}
+
+/// What the host serves on the address of the engine's own network is for the others too.
+fn open_to(own: &NetworkConfig, others: &[NetworkConfig]) -> Vec<Vec<Expression>> {
+    let open = others.iter().filter(|network| !network.internal);
+    let rules = open.map(|network| {
+        vec![
+            Ipv4,
+            CameFrom(network.bridge.name.clone(), Test::Is),
+            To(own.bridge.address.octets(), u32::MAX),
+            Accept,
+        ]
+    });
+    rules.collect()
+}
+
+/// Containers are reached by their published ports only. Where they go out with their own addresses, answers come to those, and
+/// the chain of forwarded packets tells them from the rest.
+fn hidden(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
     let hidden = networks
         .iter()
         .filter(|network| network.masquerade || network.internal);
-    rules.extend(hidden.map(|network| {
+    let rules = hidden.map(|network| {
         let (address, mask) = network.subnet();
         vec![
             Ipv4,
@@ -155,8 +225,8 @@ fn raw(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
             To(address, mask),
             Drop,
         ]
-    }));
-    rules
+    });
+    rules.collect()
 }
 
 /// The port of one address goes before that of all addresses.
@@ -233,11 +303,26 @@ pub(crate) fn has_filter(family: u8) -> Result<bool, NetworkError> {
         .map_err(NetworkError::kernel("looking up the table of iptables"))
 }
 
-/// Whether the rules of a table, which may be anybody's, name an interface. None without such a table.
-pub(crate) fn names_interface(table: &str, name: &str) -> Result<Option<bool>, NetworkError> {
-    transaction::names_interface(&mut open()?, table, name).map_err(NetworkError::kernel(format!(
-        "reading the rules of nftables table {table:?}"
-    )))
+/// The rules of a table, which may be anybody's.
+#[derive(Debug)]
+pub(crate) struct OtherRules(Vec<Vec<u8>>);
+
+impl OtherRules {
+    /// None without such a table.
+    pub(crate) fn of(table: &str) -> Result<Option<Self>, NetworkError> {
+        let rules = transaction::rules(&mut open()?, table).map_err(NetworkError::kernel(format!(
+            "reading the rules of nftables table {table:?}"
+        )))?;
+        Ok(rules.map(Self))
+    }
+
+    /// Whether one of them names an interface.
+    pub(crate) fn name(&self, interface: &str) -> bool {
+        // A rule compares with the whole name, so there is an end to it.
+        let wanted = [interface.as_bytes(), b"\0"].concat();
+        let mut rules = self.0.iter();
+        rules.any(|rule| rule.windows(wanted.len()).any(|part| part == wanted))
+    }
 }
 
 /// A number that changes with every change of the host's rules.
@@ -279,30 +364,50 @@ pub fn remove_table(table: &str) -> Result<(), NetworkError> {
     Ok(())
 }
 
+/// Ports of one transaction: the kernel takes no longer message at once.
+const AT_ONCE: usize = 2048;
+
 /// Publishes ports, all or none. One that is published as asked for already is left alone.
 ///
 /// # Errors
 /// [`NetworkError::PortTaken`] when the port of the host leads to another container.
 pub fn publish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
+    for (number, some) in ports.chunks(AT_ONCE).enumerate() {
+        if let Err(error) = publish_some(table, some) {
+            if let Err(error) = unpublish(table, &ports[..number * AT_ONCE]) {
+                tracing::error!(%error, "ports that came to nothing are still published");
+            }
+            return Err(error);
+        }
+    }
+    for ipv6 in [false, true] {
+        let datagrams = ports
+            .iter()
+            .filter(|port| port.protocol == Protocol::Udp && port.host_address.is_ipv6() == ipv6);
+        let datagrams = datagrams.map(|port| port.host_port).collect();
+        if let Err(error) = forget_datagrams(&datagrams, ipv6) {
+            // A kernel that tracks nothing has nothing to forget.
+            tracing::debug!(%error, "old flows to a published port");
+        }
+    }
+    Ok(())
+}
+
+fn publish_some(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
     let mut socket = open()?;
     let mut transaction = Transaction::new(table);
     for map in MAPS {
         transaction.add(map, &of_map(ports.iter(), map.name));
     }
     let Err(error) = transaction.commit(&mut socket) else {
-        for port in ports.iter().filter(|port| port.protocol == Protocol::Udp) {
-            if let Err(error) = forget_datagrams(port.host_port, port.host_address.is_ipv6()) {
-                // A kernel that tracks nothing has nothing to forget.
-                tracing::debug!(%error, "old flows to a published port");
-            }
-        }
         return Ok(());
     };
     if matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EBUSY)) {
-        let there = list(&mut socket, table, &MAPS)?;
+        let there = list(&mut socket, table, &MAPS)?.into_iter();
+        let there: BTreeMap<_, Published> = there.map(|port| (place(&port), port)).collect();
         let taken = ports
             .iter()
-            .find(|port| there.iter().any(|other| is_conflict(port, other)));
+            .find(|port| there.get(&place(port)).is_some_and(|other| other != *port));
         if let Some(port) = taken {
             return Err(NetworkError::PortTaken {
                 address: port.host_address,
@@ -315,9 +420,9 @@ pub fn publish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
     ))(error))
 }
 
-fn is_conflict(port: &Published, other: &Published) -> bool {
-    let place = |port: &Published| (port.protocol, port.host_address, port.host_port);
-    place(port) == place(other) && port != other
+/// What only one container can have.
+fn place(port: &Published) -> (Protocol, IpAddr, u16) {
+    (port.protocol, port.host_address, port.host_port)
 }
 
 fn of_map<'a>(ports: impl Iterator<Item = &'a Published>, map: &str) -> Vec<transaction::Element> {
@@ -340,17 +445,21 @@ pub fn unpublish(table: &str, ports: &[Published]) -> Result<(), NetworkError> {
         .into_iter()
         .filter(|map| ports.iter().any(|port| port.map().name == map.name))
         .collect();
-    let there = list(&mut socket, table, &maps)?;
-    let mut transaction = Transaction::new(table);
-    for map in maps {
-        let ours = there.iter().filter(|port| ports.contains(port));
-        transaction.remove(map, &of_map(ours, map.name));
+    let mut there = list(&mut socket, table, &maps)?;
+    let ports: BTreeSet<&Published> = ports.iter().collect();
+    there.retain(|port| ports.contains(port));
+    for some in there.chunks(AT_ONCE) {
+        let mut transaction = Transaction::new(table);
+        for map in &maps {
+            transaction.remove(map, &of_map(some.iter(), map.name));
+        }
+        transaction
+            .commit(&mut socket)
+            .map_err(NetworkError::kernel(format!(
+                "taking back ports in the nftables table {table:?}"
+            )))?;
     }
-    transaction
-        .commit(&mut socket)
-        .map_err(NetworkError::kernel(format!(
-            "taking back ports in the nftables table {table:?}"
-        )))
+    Ok(())
 }
 
 /// All published ports of the table, in order; none when there is no table.

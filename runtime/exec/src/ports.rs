@@ -14,8 +14,9 @@ use rustix::net::{
 
 use crate::netlink::{NetworkError, Protocol};
 
-/// Connections that wait to be taken, before the container runs for example. The kernel turns further ones away.
-const BACKLOG: i32 = 128;
+/// Connections that wait to be taken, before the container runs for example, if the host allows as many
+/// (`net.core.somaxconn`). The kernel lets further ones try again.
+const BACKLOG: i32 = 4096;
 
 /// A reserved port; it is free again when this is dropped.
 #[derive(Debug)]

@@ -49,6 +49,9 @@ pub(crate) enum Ask {
         stderr: bool,
         /// No frames: it has a terminal.
         raw: bool,
+        /// The daemon knows [`Response::Attached`]; earlier ones of protocol 2 do not say so.
+        #[serde(default)]
+        patient: bool,
     },
     /// Sets the size of a terminal.
     Resize {
@@ -82,6 +85,9 @@ pub(crate) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
+    /// The client is waited for, however slow it is. An earlier keeper of protocol 2 answers [`Response::Done`], and cuts off a
+    /// client that takes nothing for 10 seconds.
+    Attached,
     /// The keeper speaks this version.
     Version(u32),
     Started {

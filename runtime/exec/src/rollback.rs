@@ -10,7 +10,8 @@ use berth_plan::{Endpoint, HostStep};
 
 use crate::error::ExecError;
 use crate::netlink::Protocol;
-use crate::{conntrack, host, netlink, nft};
+use crate::published_ports::PublishedPorts;
+use crate::{conntrack, host, netlink};
 
 /// How long the kernel may take to remove the network of a namespace that has ended. It does so by itself, for many at
 /// a time; to ask for it keeps all others from making networks meanwhile, so that is done only after this.
@@ -23,7 +24,7 @@ const NETWORK_PAUSE: Duration = Duration::from_millis(5);
 ///
 /// # Errors
 /// The first failure; what comes after it has been tried too.
-pub(crate) fn undo(steps: &[HostStep], table: &str) -> Result<(), ExecError> {
+pub(crate) fn undo(steps: &[HostStep], table: &PublishedPorts) -> Result<(), ExecError> {
     let released = release(steps, table);
     released.and(disconnect_all(steps))
 }
@@ -32,9 +33,9 @@ pub(crate) fn undo(steps: &[HostStep], table: &str) -> Result<(), ExecError> {
 ///
 /// # Errors
 /// The first failure; what comes after it has been tried too.
-pub(crate) fn release(steps: &[HostStep], table: &str) -> Result<(), ExecError> {
+pub(crate) fn release(steps: &[HostStep], table: &PublishedPorts) -> Result<(), ExecError> {
     let ports: Vec<_> = steps.iter().filter_map(host::published).collect();
-    let unpublished = nft::unpublish(table, &ports).map_err(ExecError::from);
+    let unpublished = table.unpublish(&ports).map_err(ExecError::from);
     let cgroups: Vec<&Path> = steps.iter().rev().filter_map(own_cgroup).collect();
     unpublished.and(host::empty(&cgroups))
 }
@@ -52,15 +53,20 @@ pub(crate) fn disconnect_all(steps: &[HostStep]) -> Result<(), ExecError> {
     outcome
 }
 
+/// The places of a container.
+pub(crate) fn endpoints(steps: &[HostStep]) -> impl Iterator<Item = &Endpoint> {
+    steps.iter().filter_map(endpoint)
+}
+
 /// The addresses of a container.
 pub(crate) fn addresses(steps: &[HostStep]) -> impl Iterator<Item = IpAddr> {
-    steps.iter().filter_map(endpoint).flat_map(Endpoint::addresses)
+    endpoints(steps).flat_map(Endpoint::addresses)
 }
 
 /// Where a step leads the datagrams of a port.
 fn gets_datagrams(step: &HostStep) -> Option<IpAddr> {
     let published = host::published(step)?;
-    (published.protocol == Protocol::Udp).then_some(published.address)
+    (published.first.protocol == Protocol::Udp).then_some(published.first.address)
 }
 
 fn own_cgroup(step: &HostStep) -> Option<&Path> {

@@ -73,7 +73,7 @@ impl Root {
     /// When the kernel refuses, which it does for a layer that is not there.
     pub fn mount(layers: &RootLayers) -> Result<Self, ExecError> {
         if layers.volatile {
-            forget_volatile(&layers.work).map_err(ExecError::path("preparing", &layers.work))?;
+            forget_volatile(&layers.work)?;
         }
         let mount = if kernel() >= SINGLE_LAYERS {
             mount(layers, by_layer)
@@ -92,7 +92,7 @@ impl Root {
     /// As [`Root::mount`], and when a file system cannot show its files with other ids.
     pub fn mount_for(layers: &RootLayers, users: &Users) -> Result<Self, ExecError> {
         if layers.volatile {
-            forget_volatile(&layers.work).map_err(ExecError::path("preparing", &layers.work))?;
+            forget_volatile(&layers.work)?;
         }
         own_top(layers, users).map_err(ExecError::path("giving away", &layers.upper))?;
         let mount = if kernel() >= DETACHED_LAYERS {
@@ -160,25 +160,34 @@ impl Root {
     }
 
     pub(crate) fn read_bytes(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
+        let bytes = self.beginning(path, limit + 1)?.unwrap_or_default();
+        if u64::try_from(bytes.len()).is_ok_and(|length| length > limit) {
+            return Err(Errno::FBIG.into());
+        }
+        Ok(bytes)
+    }
+
+    /// Reads at most so many bytes from the beginning of a file; none when there is none.
+    ///
+    /// # Errors
+    /// When it is no file, or cannot be read.
+    pub fn beginning(&self, path: &Path, count: u64) -> io::Result<Option<Vec<u8>>> {
         let Some(inside) = InRoot::new(path) else {
-            return Ok(bytes);
+            return Ok(None);
         };
         // What waits for a writer, or becomes a terminal, must not hold the daemon up.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
         let file = match inside.open(self.mount.as_fd(), flags, Links::Inside) {
-            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(bytes),
+            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
             file => file?,
         };
         let found = rustix::fs::fstat(&file)?;
         if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile {
             return Err(Errno::INVAL.into());
         }
-        fs::File::from(file).take(limit + 1).read_to_end(&mut bytes)?;
-        if u64::try_from(bytes.len()).is_ok_and(|length| length > limit) {
-            return Err(Errno::FBIG.into());
-        }
-        Ok(bytes)
+        let mut bytes = Vec::new();
+        fs::File::from(file).take(count).read_to_end(&mut bytes)?;
+        Ok(Some(bytes))
     }
 
     pub(crate) fn from_fd(mount: OwnedFd) -> Self {
@@ -266,11 +275,16 @@ fn kernel() -> (u32, u32) {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
-/// Overlay refuses a directory that a volatile mount has used, because after a crash of the host it could be torn. Such
-/// a container is gone after a crash.
-fn forget_volatile(work: &Path) -> io::Result<()> {
+/// Overlay refuses a directory that a volatile mount has used, because after a crash of the host it could be torn. That does no harm
+/// to a container that is gone after a crash, nor to one that has never run.
+///
+/// # Errors
+/// When the disk refuses.
+pub fn forget_volatile(work: &Path) -> Result<(), ExecError> {
     match fs::remove_dir_all(work.join(VOLATILE_MARK)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(ExecError::path("preparing", work)(error))
+        }
         Ok(()) | Err(_) => Ok(()),
     }
 }

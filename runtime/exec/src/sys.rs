@@ -355,6 +355,17 @@ fn change_mount(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Re
     check(result).map(drop)
 }
 
+/// The file that a unix socket is bound to, also one that has been deleted.
+pub(crate) fn socket_file(socket: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
+    /// `SIOCUNIXFILE`
+    const FILE: u64 = 0x89e0;
+    // SAFETY: numbers only.
+    let file = check(unsafe { libc::syscall(libc::SYS_ioctl, socket.as_raw_fd(), FILE, 0) })?;
+    let file = RawFd::try_from(file).map_err(|_| Errno::BADF)?;
+    // SAFETY: the kernel has made a new descriptor, which nobody else knows.
+    Ok(unsafe { OwnedFd::from_raw_fd(file) })
+}
+
 /// The user namespace that a namespace belongs to.
 #[cfg(test)]
 pub(crate) fn owner_of_namespace(namespace: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {

@@ -8,8 +8,8 @@ mod sparse;
 use std::io::{self, Read};
 
 use crate::error::ArchiveError;
+use sparse::Holes;
 pub(crate) use sparse::Sparse;
-use sparse::Told;
 
 const BLOCK: usize = 512;
 
@@ -125,12 +125,12 @@ impl<R: Read> Archive<R> {
             .transpose()?;
         self.expect(entry.size);
         let sparse = match (old, told) {
-            (Some(_), Told::Parts(_) | Told::InContent(_)) => {
+            (Some(_), Holes::Parts(_) | Holes::InContent(_)) => {
                 return Err(ArchiveError::Header("two descriptions of a sparse file"));
             }
-            (old, Told::Nothing) => old,
-            (None, Told::Parts(parts)) => Some(parts),
-            (None, Told::InContent(length)) => Some(self.parts_in_content(length)?),
+            (old, Holes::Nothing) => old,
+            (None, Holes::Parts(parts)) => Some(parts),
+            (None, Holes::InContent(length)) => Some(self.parts_in_content(length)?),
         };
         entry.sparse = sparse.map(|sparse| sparse.checked(self.left)).transpose()?;
         Ok(entry)
@@ -265,7 +265,7 @@ fn check_sum(header: &[u8; BLOCK]) -> Result<(), ArchiveError> {
     }
 }
 
-fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Entry, Told), ArchiveError> {
+fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Entry, Holes), ArchiveError> {
     let records = extensions.records.unwrap_or_default();
     let record = |name: &str| {
         records
@@ -284,7 +284,7 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
         text(header[157..257].to_vec()),
     )?;
     let kind = kind(header[156], &path);
-    if !matches!((&told, kind), (Told::Nothing, _) | (_, Kind::File)) {
+    if !matches!((&told, kind), (Holes::Nothing, _) | (_, Kind::File)) {
         return Err(ArchiveError::Header("holes in what is not a file"));
     }
     let size = whole_size(record("size"), size)?;

@@ -3,6 +3,7 @@
 mod words;
 
 use berth_wire::docker::{Empty, HealthConfig, ImageConfig, PathSet, Words};
+use berth_wire::signal;
 
 use crate::dockerfile::json_list;
 use words::Word;
@@ -11,8 +12,8 @@ use words::{Scope, split, whole};
 /// The most ports that one range may name.
 const RANGE_LIMIT: usize = 65_536;
 
-/// The number of the last signal.
-const LAST_SIGNAL: u8 = 64;
+/// The shortest time of a health check, in nanoseconds.
+const SHORTEST: i64 = 1_000_000;
 
 /// A change that cannot be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +44,7 @@ pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), 
     Ok(())
 }
 
-/// Makes one change. Texts may also name `arguments`, `NAME=VALUE`, which the image's own variables go before.
+/// Makes one change. Texts may also name `arguments`, `NAME=VALUE`, which go before the image's own variables.
 ///
 /// # Errors
 /// When the instruction is none for a finished image, or not understood.
@@ -55,7 +56,7 @@ pub fn change(
 ) -> Result<(), ChangeError> {
     let (name, text) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let text = text.trim();
-    let variables = [config.env.as_slice(), arguments].concat();
+    let variables = [arguments, config.env.as_slice()].concat();
     let scope = Scope {
         variables: &variables,
         escape,
@@ -70,16 +71,24 @@ pub fn change(
         }
         "LABEL" => config.labels.extend(pairs("LABEL", text, scope)?),
         "EXPOSE" => {
-            for word in words_of("EXPOSE", text, scope)? {
-                expose(&mut config.exposed_ports, &word)
-                    .ok_or_else(|| wrong("EXPOSE", "not a port", &word))?;
+            // A variable may stand for several of them, or for none.
+            let words = words_of("EXPOSE", text, scope)?;
+            for word in words.iter().flat_map(|word| word.split_whitespace()) {
+                expose(&mut config.exposed_ports, word).ok_or_else(|| wrong("EXPOSE", "not a port", word))?;
             }
         }
         "VOLUME" => {
             let paths = match json_list(text) {
-                Some(paths) => paths,
+                Some(paths) => {
+                    let paths = paths.iter().map(|path| words::expand(path, scope));
+                    let paths: Result<Vec<String>, _> = paths.collect();
+                    paths.map_err(|reason| wrong("VOLUME", reason, text))?
+                }
                 None => words_of("VOLUME", text, scope)?,
             };
+            if paths.is_empty() {
+                return Err(wrong("VOLUME", "arguments are missing", text));
+            }
             for path in paths {
                 if path.trim().is_empty() {
                     return Err(wrong("VOLUME", "an empty path", text));
@@ -87,14 +96,14 @@ pub fn change(
                 config.volumes.insert(path, Empty);
             }
         }
-        "USER" => config.user = one_word("USER", text, scope)?,
+        "USER" => config.user = one_text("USER", text, scope)?,
         "WORKDIR" => {
-            let path = one_word("WORKDIR", text, scope)?;
+            let path = one_text("WORKDIR", text, scope)?;
             config.working_dir = joined(&config.working_dir, &path);
         }
         "STOPSIGNAL" => {
-            let signal = one_word("STOPSIGNAL", text, scope)?;
-            if !is_signal(&signal) {
+            let signal = one_text("STOPSIGNAL", text, scope)?;
+            if signal::number(&signal).is_none() {
                 return Err(wrong("STOPSIGNAL", "not a signal", &signal));
             }
             config.stop_signal = signal;
@@ -131,6 +140,16 @@ pub fn expand(text: &str, variables: &[String], escape: char) -> Result<String, 
     words::expand(text, Scope { variables, escape })
 }
 
+/// A here-document with the values of its variables in their place.
+///
+/// # Errors
+/// When a brace does not end.
+pub fn expand_document(text: &str, variables: &[String]) -> Result<String, &'static str> {
+    // What the file has for its lines is none here.
+    let escape = '\\';
+    words::document(text, Scope { variables, escape })
+}
+
 /// What takes a command that is one text.
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
@@ -165,11 +184,15 @@ fn words_of(instruction: &'static str, text: &str, scope: Scope<'_>) -> Result<V
         .collect())
 }
 
-fn one_word(instruction: &'static str, text: &str, scope: Scope<'_>) -> Result<String, ChangeError> {
-    match <[String; 1]>::try_from(words_of(instruction, text, scope)?) {
-        Ok([word]) if !word.is_empty() => Ok(word),
-        Ok(_) | Err(_) => Err(wrong(instruction, "one argument is required", text)),
+/// All of it, with its blanks; it is empty where its variables are.
+fn one_text(instruction: &'static str, text: &str, scope: Scope<'_>) -> Result<String, ChangeError> {
+    if text.is_empty() {
+        return Err(wrong(instruction, "arguments are missing", text));
     }
+    if text.starts_with("--") {
+        return Err(wrong(instruction, "unknown flag", text));
+    }
+    whole(text, scope).map_err(|reason| wrong(instruction, reason, text))
 }
 
 /// `KEY=VALUE …`, or the old form `KEY VALUE` where the value is the rest of the line.
@@ -204,8 +227,9 @@ fn set_variable(env: &mut Vec<String>, key: &str, value: &str) {
     }
 }
 
-/// `80`, `53/udp`, `8000-8010/tcp`.
+/// `80`, `53/udp`, `8000-8010/tcp`. A port of the host before it, as in `8080:80`, means nothing for an image.
 fn expose(ports: &mut PathSet, word: &str) -> Option<()> {
+    let word = word.rsplit(':').next().unwrap_or(word);
     let (range, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {
@@ -247,19 +271,6 @@ fn joined(before: &str, path: &str) -> String {
         }
     }
     format!("/{}", parts.join("/"))
-}
-
-fn is_signal(text: &str) -> bool {
-    let number = text
-        .parse::<u8>()
-        .is_ok_and(|number| (1..=LAST_SIGNAL).contains(&number));
-    let name = text.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let is_name = name.starts_with(|first: char| first.is_ascii_uppercase())
-        && name
-            .chars()
-            .all(|char| char.is_ascii_uppercase() || char.is_ascii_digit() || matches!(char, '+' | '-'));
-    number || is_name
 }
 
 fn on_build(config: &mut ImageConfig, text: &str) -> Result<(), ChangeError> {
@@ -311,30 +322,9 @@ fn health_check(text: &str) -> Result<HealthConfig, ChangeError> {
     Ok(check)
 }
 
-/// `1m30s`, `500ms`, in nanoseconds.
+/// `1m30s`, `1.5s`, in nanoseconds; nothing is looked at more often than each millisecond.
 fn duration(text: &str) -> Option<i64> {
-    let mut rest = text;
-    let mut total = 0_i64;
-    while !rest.is_empty() {
-        let digits = rest.find(|char: char| !char.is_ascii_digit())?;
-        let number: i64 = rest[..digits].parse().ok()?;
-        let after = &rest[digits..];
-        let end = after
-            .find(|char: char| char.is_ascii_digit())
-            .unwrap_or(after.len());
-        let nanos: i64 = match &after[..end] {
-            "ns" => 1,
-            "us" | "µs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        total = total.checked_add(number.checked_mul(nanos)?)?;
-        rest = &after[end..];
-    }
-    (!text.is_empty()).then_some(total)
+    berth_wire::duration::nanoseconds(text).filter(|time| *time == 0 || *time >= SHORTEST)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use rustix::fs::{Dir, Mode, OFlags};
 use crate::compression::inflate;
 use crate::digest;
 use crate::error::ArchiveError;
-use crate::pack::{Manner, end_archive, pack_chosen, pack_file};
+use crate::pack::{PackMode, end_archive, pack_chosen, pack_file};
 use crate::patterns::{Ignored, name_fits};
 use crate::place_files::{Extract, extract, through_pipe};
 
@@ -62,7 +62,7 @@ fn slices(paths: &[Vec<u8>]) -> Vec<&[u8]> {
 }
 
 impl Source {
-    fn pack(&self, manner: Manner, writer: &mut dyn Write) -> io::Result<()> {
+    fn pack(&self, manner: PackMode, writer: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Contents(directory, choice) => {
                 let choice = (slices(&choice.only), slices(&choice.left_out));
@@ -79,7 +79,7 @@ impl Source {
     /// When it cannot be read, or not be written there.
     pub fn copy(&self, to: OwnedFd, how: Extract) -> Result<(), ArchiveError> {
         through_pipe(
-            |writer| self.pack(Manner::Everything, writer),
+            |writer| self.pack(PackMode::Everything, writer),
             |reader| extract(reader, to, how),
             ArchiveError::Read,
         )
@@ -91,7 +91,7 @@ impl Source {
     /// When it cannot be read.
     pub fn digest(&self) -> io::Result<String> {
         let mut writer = digest::Writer::new(io::sink());
-        self.pack(Manner::Contents, &mut writer)?;
+        self.pack(PackMode::Contents, &mut writer)?;
         Ok(writer.finish().0)
     }
 }

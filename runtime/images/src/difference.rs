@@ -15,7 +15,7 @@ use crate::changes;
 use crate::error::ImageError;
 use crate::ids::Ids;
 use crate::merged;
-use crate::pack::Manner;
+use crate::pack::PackMode;
 use crate::place_files::piped;
 use crate::reference::Reference;
 use crate::store::{Document, Image, ImageStore};
@@ -55,7 +55,7 @@ pub struct Commit<'a> {
     pub container_dir: &'a Path,
     /// The container's users, if they are not the host's.
     pub ids: Option<Ids>,
-    /// What the image is to be called.
+    /// Name of the image.
     pub reference: Option<&'a str>,
     /// What its containers take over, before the changes.
     pub config: ImageConfig,
@@ -105,7 +105,7 @@ impl ImageStore {
         let directory = fs::File::open(&upper).map_err(failed())?;
         let place = self.temporary();
         let result = piped(
-            (directory.into(), Manner::Layer, &[NOT_OWN], ids),
+            (directory.into(), PackMode::Layer, &[NOT_OWN], ids),
             |reader| self.unpack_layer(reader, &place),
             |error| failed()(error),
         );

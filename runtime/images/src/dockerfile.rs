@@ -7,6 +7,7 @@ mod lines;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::changes::split_words;
 use crate::text::decode;
 
 pub use here_document::HereDocument;
@@ -150,12 +151,49 @@ impl Instruction {
     }
 }
 
-/// A list of strings in JSON, as commands may be written.
+/// A list of strings in JSON, as commands may be written. What follows it means nothing: many put a comment there.
 pub(crate) fn json_list(text: &str) -> Option<Vec<String>> {
+    json_list_of(text)
+}
+
+fn json_list_of<T: serde::de::DeserializeOwned>(text: &str) -> Option<Vec<T>> {
     let text = text.trim();
-    text.starts_with('[')
-        .then(|| serde_json::from_str(text).ok())
-        .flatten()
+    if !text.starts_with('[') {
+        return None;
+    }
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    values.next()?.ok()
+}
+
+/// Flags that say nothing without a value.
+const WITH_VALUE: [&str; 9] = [
+    "checksum", "chmod", "chown", "exclude", "from", "mount", "network", "platform", "security",
+];
+
+/// Flags that count each time.
+const SEVERAL_TIMES: [&str; 2] = ["exclude", "mount"];
+
+/// What is wrong with a flag that follows others.
+fn wrong_flag(name: &str, value: Option<&str>, before: &[(String, Option<String>)]) -> Option<String> {
+    if value.is_none() && WITH_VALUE.contains(&name) {
+        return Some(format!("missing a value on flag: {name}"));
+    }
+    let is_again = !SEVERAL_TIMES.contains(&name) && before.iter().any(|(other, _)| other == name);
+    is_again.then(|| format!("duplicate flag specified: {name}"))
+}
+
+/// What is wrong with arguments that only look right.
+fn wrong_arguments(keyword: Keyword, text: &str, escape: char) -> Option<&'static str> {
+    let takes_lists = [Keyword::Add, Keyword::Copy, Keyword::Shell, Keyword::Volume].contains(&keyword)
+        || [Keyword::Cmd, Keyword::Entrypoint, Keyword::Run].contains(&keyword);
+    if takes_lists && json_list(text).is_none() && json_list_of::<serde::de::IgnoredAny>(text).is_some() {
+        return Some("when using JSON array syntax, arrays must be comprised of strings only");
+    }
+    let has_no_name = || {
+        let words = split_words(text, &[], escape).unwrap_or_default();
+        words.iter().any(|word| word.starts_with('='))
+    };
+    (keyword == Keyword::Arg && has_no_name()).then_some("names can not be blank")
 }
 
 impl Dockerfile {
@@ -239,13 +277,20 @@ fn read(
         if flag.is_empty() {
             break;
         }
-        flags.push(match flag.split_once('=') {
+        let (name, value) = match flag.split_once('=') {
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
             None => (flag, None),
-        });
+        };
+        if let Some(reason) = wrong_flag(&name, value.as_deref(), &flags) {
+            return Err(failed(format!("{keyword}: {reason}")));
+        }
+        flags.push((name, value));
     }
     if rest.is_empty() && keyword != Keyword::Cmd {
         return Err(failed(format!("{keyword} requires at least one argument")));
+    }
+    if let Some(reason) = wrong_arguments(keyword, rest, escape) {
+        return Err(failed(format!("{keyword}: {reason}")));
     }
     let nested = rest
         .split_whitespace()

@@ -88,21 +88,21 @@ pub enum ImageError {
     #[error("archive: {0}")]
     Archive(#[from] ArchiveError),
     /// The directory was written by something that this version does not know.
-    #[error("image directory {path:?} has the unknown format {found:?}")]
+    #[error("{path:?} has format {found:?} and was written by a newer berth: start that one")]
     Format {
         /// The directory.
         path: PathBuf,
         /// What it says about itself.
         found: String,
     },
-    /// A file of the store is damaged.
-    #[error("image directory: {path:?} is damaged")]
-    Damaged {
+    /// The names of images cannot be read.
+    #[error("{path:?} is damaged: delete it, and the images stay and lose their names")]
+    NamesDamaged {
         /// The file.
         path: PathBuf,
     },
     /// The files of a layer are not where they should be.
-    #[error("image {image}: the files of its layer {layer} are missing, {path:?} is not there")]
+    #[error("image {image}: the files of its layer {layer} are missing, {path:?} is not there: {again}")]
     LayerMissing {
         /// The id of the image.
         image: String,
@@ -110,6 +110,8 @@ pub enum ImageError {
         layer: String,
         /// Where its files should be.
         path: PathBuf,
+        /// How to get them back.
+        again: String,
     },
     /// The disk refused.
     #[error("{doing}: {source}")]
@@ -158,7 +160,7 @@ impl ImageError {
                 | ArchiveError::Refused { .. }
                 | ArchiveError::Limit(_) => ImageErrorKind::BadRequest,
             },
-            Self::Format { .. } | Self::Damaged { .. } | Self::LayerMissing { .. } | Self::Io { .. } => {
+            Self::Format { .. } | Self::NamesDamaged { .. } | Self::LayerMissing { .. } | Self::Io { .. } => {
                 ImageErrorKind::Internal
             }
         }
@@ -187,7 +189,7 @@ impl ImageError {
             | Self::SeveralNames { .. }
             | Self::HasChildren { .. }
             | Self::Format { .. }
-            | Self::Damaged { .. }
+            | Self::NamesDamaged { .. }
             | Self::LayerMissing { .. }
             | Self::Io { .. } => false,
         }

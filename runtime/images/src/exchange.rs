@@ -1,5 +1,7 @@
 //! Images as files: one archive that is both a layout of OCI and what `docker save` writes. Either is read.
 
+mod first_layout;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -390,6 +392,10 @@ fn images_in(members: &Members) -> Result<Vec<FoundImage>, ImageError> {
             .collect();
     }
     if index.is_none() {
+        let first = first_layout::images_in(members)?;
+        if !first.is_empty() {
+            return Ok(first);
+        }
         return Err(ImageError::NoImage(
             "the archive has neither manifest.json nor index.json; berth import makes an image of plain files".to_owned(),
         ));

@@ -87,13 +87,7 @@ impl ImageStore {
             let (path, mut archive) = match self.archive_of(layer) {
                 Some(kept) => kept,
                 None if new == New::Plain => self.plain_archive(layer)?,
-                None => {
-                    return Err(ImageError::LayerMissing {
-                        image: image.id.clone(),
-                        layer: layer.clone(),
-                        path: self.files_of(layer),
-                    });
-                }
+                None => return Err(self.missing(&image.id, layer)),
             };
             if let Some(other) = archive.annotations.remove(OTHER_ID) {
                 others.insert(layer.clone(), other);

@@ -33,7 +33,7 @@ const OPAQUE: &[u8] = b"trusted.overlay.opaque";
 
 /// How a tree is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum PackMode {
     /// With everything that is mounted in it.
     Everything,
     /// What is mounted in it appears as an empty file or directory.
@@ -52,7 +52,7 @@ pub enum Manner {
 pub fn pack_directory(
     directory: OwnedFd,
     prefix: &[u8],
-    manner: Manner,
+    manner: PackMode,
     skip: &[&[u8]],
     ids: Option<Ids>,
     writer: &mut dyn Write,
@@ -84,7 +84,7 @@ pub fn pack_directory(
 /// name, with the directories that it is in; everything if there are none.
 pub(crate) fn pack_chosen(
     directory: &OwnedFd,
-    manner: Manner,
+    manner: PackMode,
     (only, skip): (&[&[u8]], &[&[u8]]),
     writer: &mut dyn Write,
 ) -> io::Result<()> {
@@ -108,7 +108,7 @@ pub fn pack_file(
     parent: &OwnedFd,
     name: &[u8],
     shown: &[u8],
-    (manner, ids): (Manner, Option<Ids>),
+    (manner, ids): (PackMode, Option<Ids>),
     writer: &mut dyn Write,
 ) -> io::Result<()> {
     let mut packer = Packer {
@@ -141,7 +141,7 @@ pub(crate) fn pack_layer(directory: &Path, writer: &mut dyn Write) -> io::Result
     pack_directory(
         File::open(directory)?.into(),
         b".",
-        Manner::Layer,
+        PackMode::Layer,
         &[],
         None,
         writer,
@@ -160,7 +160,7 @@ pub fn end_archive(writer: &mut dyn Write) -> io::Result<()> {
 
 struct Packer<'a> {
     writer: &'a mut dyn Write,
-    manner: Manner,
+    manner: PackMode,
     skip: &'a [&'a [u8]],
     /// What is written, unless it is empty.
     only: &'a [&'a [u8]],
@@ -236,7 +236,7 @@ impl Packer<'_> {
                 };
                 let known = attributes(opened.as_fd());
                 self.head(&path, b"", &fstat(&opened)?, FileType::Directory, &known)?;
-                if self.manner == Manner::Layer && is_opaque(&opened) {
+                if self.manner == PackMode::Layer && is_opaque(&opened) {
                     self.mark(&join(shown, b".wh..wh..opq"), &found)?;
                 }
                 self.directory(&opened, shown, below, depth + 1)
@@ -246,7 +246,7 @@ impl Packer<'_> {
                 let text = readlinkat(parent, name, Vec::new())?;
                 self.head(shown, text.as_bytes(), &found, FileType::Symlink, &[])
             }
-            FileType::CharacterDevice if self.manner == Manner::Layer && found.st_rdev == 0 => {
+            FileType::CharacterDevice if self.manner == PackMode::Layer && found.st_rdev == 0 => {
                 let (place, last) = match shown.iter().rposition(|byte| *byte == b'/') {
                     Some(slash) => (&shown[..slash], &shown[slash + 1..]),
                     None => (&b""[..], shown),
@@ -264,7 +264,7 @@ impl Packer<'_> {
     /// Never through a link, and by no mount that is not to be seen.
     fn open(&self, parent: &OwnedFd, name: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
         let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        resolve.set(ResolveFlags::NO_XDEV, self.manner == Manner::OneFileSystem);
+        resolve.set(ResolveFlags::NO_XDEV, self.manner == PackMode::OneFileSystem);
         // What waits for a writer must not hold anybody up.
         let flags =
             flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
@@ -332,7 +332,7 @@ impl Packer<'_> {
         if let Some(ids) = self.ids {
             (found.st_uid, found.st_gid) = ids.inside(found.st_uid, found.st_gid);
         }
-        if self.manner == Manner::Contents {
+        if self.manner == PackMode::Contents {
             (found.st_uid, found.st_gid) = (0, 0);
             (found.st_mtime, found.st_mtime_nsec) = (0, 0);
         }

@@ -1,11 +1,109 @@
-//! Patterns of paths as Dockerfiles and `.dockerignore` have them. Pure.
+//! Patterns of paths as Dockerfiles and `.dockerignore` have them, read as Go reads them. Pure.
 
-/// A pattern of one name: `*`, `?`, `[a-z]`, `[^a]`, and a backslash before what is meant as it stands.
-fn fits(mut pattern: &[char], mut name: &[char]) -> bool {
+use std::iter::Peekable;
+use std::str::Chars;
+
+/// Why a text is no pattern.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    /// Brackets that do not end.
+    #[error("its [ has no ] behind it")]
+    Open,
+    /// Brackets around nothing that makes sense.
+    #[error("a letter is missing between its [ and ]")]
+    Letter,
+    /// A backslash before nothing.
+    #[error("nothing follows its last backslash")]
+    Backslash,
+    /// An exclamation mark before nothing.
+    #[error("no path follows its !")]
+    Path,
+}
+
+/// A line of `.dockerignore` that cannot be understood. What it was to leave out is not known, so nothing may be built.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {text:?} is no pattern: {reason}")]
+pub struct IgnoreError {
+    /// Which line; the first is 1.
+    pub line: usize,
+    /// What it says.
+    pub text: String,
+    /// What is wrong.
+    pub reason: PatternError,
+}
+
+/// What stands for letters of a name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Piece {
+    /// Any number of them.
+    Star,
+    /// Any one.
+    Any,
+    /// This one.
+    Letter(char),
+    /// One of some ranges, or one of no such range.
+    Class {
+        ranges: Vec<(char, char)>,
+        is_negated: bool,
+    },
+}
+
+impl Piece {
+    fn has(&self, letter: char) -> bool {
+        match self {
+            Piece::Star | Piece::Any => true,
+            Piece::Letter(own) => *own == letter,
+            Piece::Class { ranges, is_negated } => {
+                let mut ranges = ranges.iter();
+                ranges.any(|(first, last)| (first..=last).contains(&&letter)) != *is_negated
+            }
+        }
+    }
+}
+
+/// Reads `*`, `?`, `[a-z]`, `[^a]`, and a backslash before what is meant as it stands.
+fn pieces(pattern: &str) -> Result<Vec<Piece>, PatternError> {
+    let mut letters = pattern.chars().peekable();
+    let mut found = Vec::new();
+    while let Some(letter) = letters.next() {
+        found.push(match letter {
+            '*' => Piece::Star,
+            '?' => Piece::Any,
+            '[' => class(&mut letters)?,
+            '\\' => Piece::Letter(letters.next().ok_or(PatternError::Backslash)?),
+            letter => Piece::Letter(letter),
+        });
+    }
+    Ok(found)
+}
+
+/// What follows an opening bracket, up to the closing one.
+fn class(letters: &mut Peekable<Chars<'_>>) -> Result<Piece, PatternError> {
+    let is_negated = letters.next_if_eq(&'^').is_some();
+    let mut ranges = Vec::new();
+    while ranges.is_empty() || letters.next_if_eq(&']').is_none() {
+        let first = end_of_range(letters)?;
+        let is_range = letters.next_if_eq(&'-').is_some();
+        let last = if is_range { end_of_range(letters)? } else { first };
+        ranges.push((first, last));
+    }
+    Ok(Piece::Class { ranges, is_negated })
+}
+
+fn end_of_range(letters: &mut Peekable<Chars<'_>>) -> Result<char, PatternError> {
+    match letters.next().ok_or(PatternError::Open)? {
+        '-' | ']' => Err(PatternError::Letter),
+        '\\' => letters.next().ok_or(PatternError::Open),
+        letter => Ok(letter),
+    }
+}
+
+/// Whether a pattern fits a name.
+fn fits(mut pattern: &[Piece], mut name: &[char]) -> bool {
     // What follows the last star, and the first letter that it may not have taken. Only that one is ever moved.
     let mut star = None;
     loop {
-        if let Some(('*', rest)) = pattern.split_first() {
+        if let Some((Piece::Star, rest)) = pattern.split_first() {
             star = Some((rest, name));
             pattern = rest;
             continue;
@@ -13,7 +111,7 @@ fn fits(mut pattern: &[char], mut name: &[char]) -> bool {
         let Some((letter, after)) = name.split_first() else {
             return pattern.is_empty();
         };
-        if let Some(rest) = behind(pattern, *letter) {
+        if let Some((_, rest)) = pattern.split_first().filter(|(piece, _)| piece.has(*letter)) {
             (pattern, name) = (rest, after);
             continue;
         }
@@ -25,55 +123,10 @@ fn fits(mut pattern: &[char], mut name: &[char]) -> bool {
     }
 }
 
-/// The rest of a pattern whose beginning, which is no star, fits a letter.
-fn behind(pattern: &[char], letter: char) -> Option<&[char]> {
-    let (first, rest) = pattern.split_first()?;
-    match (first, rest.split_first()) {
-        ('?', _) => Some(rest),
-        ('[', _) => class(rest)
-            .filter(|(class, _)| class.has(letter))
-            .map(|(_, after)| after),
-        ('\\', Some((meant, after))) => (*meant == letter).then_some(after),
-        _ => (*first == letter).then_some(rest),
-    }
-}
-
-/// Letters between brackets.
-struct Class<'a> {
-    ranges: &'a [char],
-    is_negated: bool,
-}
-
-impl Class<'_> {
-    fn has(&self, letter: char) -> bool {
-        let mut left = self.ranges;
-        let mut found = false;
-        while let Some((first, rest)) = left.split_first() {
-            (found, left) = match rest {
-                ['-', last, after @ ..] => (found || (*first..=*last).contains(&letter), after),
-                _ => (found || *first == letter, rest),
-            };
-        }
-        found != self.is_negated
-    }
-}
-
-/// The letters up to the closing bracket, and what follows it.
-fn class(text: &[char]) -> Option<(Class<'_>, &[char])> {
-    let is_negated = text.first().is_some_and(|letter| ['^', '!'].contains(letter));
-    let text = &text[usize::from(is_negated)..];
-    let end = text
-        .iter()
-        .position(|letter| *letter == ']')
-        .filter(|end| *end > 0)?;
-    let ranges = &text[..end];
-    Some((Class { ranges, is_negated }, &text[end + 1..]))
-}
-
-/// Whether a pattern fits a name.
+/// Whether a pattern fits a name. What is no pattern fits none.
 pub(crate) fn name_fits(pattern: &str, name: &str) -> bool {
-    let letters = |text: &str| text.chars().collect::<Vec<_>>();
-    fits(&letters(pattern), &letters(name))
+    let name: Vec<char> = name.chars().collect();
+    pieces(pattern).is_ok_and(|pattern| fits(&pattern, &name))
 }
 
 /// Whether a text is more than a name.
@@ -83,11 +136,17 @@ pub fn is_pattern(text: &str) -> bool {
 }
 
 /// Whether a path fits a pattern, part by part; `**` stands for any number of parts.
-fn path_fits(pattern: &[&str], path: &[&str]) -> bool {
+fn path_fits(pattern: &[Vec<Piece>], path: &[Vec<char>]) -> bool {
     match (pattern.split_first(), path.split_first()) {
         (None, None) => true,
-        (Some((&"**", rest)), _) => (0..=path.len()).any(|taken| path_fits(rest, &path[taken..])),
-        (Some((first, rest)), Some((name, below))) => name_fits(first, name) && path_fits(rest, below),
+        // `logs/**` is what is in the directory, and not the directory.
+        (Some((first, [])), _) if *first == [Piece::Star, Piece::Star] => !path.is_empty(),
+        (Some((first, rest)), _) if *first == [Piece::Star, Piece::Star] => {
+            // `a/**` is all that is in a directory, and not the directory.
+            let least = usize::from(rest.is_empty());
+            (least..=path.len()).any(|taken| path_fits(rest, &path[taken..]))
+        }
+        (Some((first, rest)), Some((name, below))) => fits(first, name) && path_fits(rest, below),
         (None, Some(_)) | (Some(_), None) => false,
     }
 }
@@ -96,25 +155,32 @@ fn path_fits(pattern: &[&str], path: &[&str]) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ignored {
     /// In order: the last one that fits counts. Those with `false` take back.
-    patterns: Vec<(bool, Vec<String>)>,
+    patterns: Vec<(bool, Vec<Vec<Piece>>)>,
 }
 
 impl Ignored {
     /// Reads the file; it may have been saved by any editor.
-    #[must_use]
-    pub fn parse(text: &str) -> Self {
+    ///
+    /// # Errors
+    /// The first line that is no pattern.
+    pub fn parse(text: &str) -> Result<Self, IgnoreError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let lines = text.lines().filter(|line| !line.starts_with('#')).map(str::trim);
-        let patterns = lines.filter(|line| !line.is_empty()).map(|line| {
-            let (leaves_out, path) = match line.strip_prefix('!') {
-                Some(path) => (false, path.trim_start()),
-                None => (true, line),
-            };
-            (leaves_out, clean(path))
+        let lines = (1..).zip(text.lines());
+        let lines = lines.filter(|(_, line)| !line.starts_with('#') && !line.trim().is_empty());
+        let patterns = lines.map(|(number, line)| {
+            pattern(line.trim()).map_err(|reason| IgnoreError {
+                line: number,
+                text: line.trim().to_owned(),
+                reason,
+            })
         });
-        Self {
-            patterns: patterns.filter(|(_, path)| !path.is_empty()).collect(),
-        }
+        let patterns = patterns.collect::<Result<Vec<_>, _>>()?;
+        Ok(Self {
+            patterns: patterns
+                .into_iter()
+                .filter(|(_, path)| !path.is_empty())
+                .collect(),
+        })
     }
 
     /// Whether something that is left out may come back because of what is below it.
@@ -126,17 +192,31 @@ impl Ignored {
     /// Whether a path of the build, without a slash at its beginning, is left out.
     #[must_use]
     pub fn has(&self, path: &str) -> bool {
-        let path: Vec<&str> = path.split('/').collect();
+        let path: Vec<Vec<char>> = path.split('/').map(|name| name.chars().collect()).collect();
         let mut left_out = false;
         for (leaves_out, pattern) in &self.patterns {
-            let pattern: Vec<&str> = pattern.iter().map(String::as_str).collect();
             // What is in a directory goes with it.
-            if *leaves_out != left_out && (1..=path.len()).any(|end| path_fits(&pattern, &path[..end])) {
+            if *leaves_out != left_out && (1..=path.len()).any(|end| path_fits(pattern, &path[..end])) {
                 left_out = *leaves_out;
             }
         }
         left_out
     }
+}
+
+/// A line, as whether it leaves something out, and the parts of the path.
+fn pattern(line: &str) -> Result<(bool, Vec<Vec<Piece>>), PatternError> {
+    let (leaves_out, path) = match line.strip_prefix('!') {
+        Some(path) => (false, path.trim_start()),
+        None => (true, line),
+    };
+    if path.is_empty() {
+        return Err(PatternError::Path);
+    }
+    let pieces = pieces(&clean(path).join("/"))?;
+    let parts = pieces.split(|piece| *piece == Piece::Letter('/'));
+    let parts = parts.map(<[Piece]>::to_vec).filter(|part| !part.is_empty());
+    Ok((leaves_out, parts.collect()))
 }
 
 /// The parts of a path without `.` and `..`.
@@ -168,6 +248,10 @@ mod tests {
             ("\\*", "*", true),
             ("\\*", "a", false),
             ("[a", "[a", false),
+            ("[!a]", "!", true),
+            ("[!a]", "b", false),
+            ("[\\]\\-]", "-", true),
+            ("[^a-]", "b", false),
             ("ä*", "äö", true),
             ("*a*b", "xaabxb", true),
             ("*a*b", "xaabx", false),
@@ -181,7 +265,7 @@ mod tests {
     #[test]
     fn what_is_left_out() {
         let text = "\u{feff}# a comment\r\n/node_modules\r\n**/*.log\r\n!keep.log\r\nsrc/**\r\n!src/main\r\n\r\n./out/../tmp/\r\n";
-        let ignored = Ignored::parse(text);
+        let ignored = Ignored::parse(text).unwrap();
         assert!(ignored.takes_back());
         for (path, wanted) in [
             ("node_modules", true),
@@ -190,6 +274,7 @@ mod tests {
             ("x.log", true),
             ("a/b/x.log", true),
             ("keep.log", false),
+            ("src", false),
             ("src/a.c", true),
             ("src/main/a.c", false),
             ("tmp/x", true),
@@ -198,6 +283,36 @@ mod tests {
         ] {
             assert_eq!(ignored.has(path), wanted, "{path}");
         }
-        assert!(!Ignored::parse("# nothing\n").has("a"));
+        assert!(!Ignored::parse("# nothing\n").unwrap().has("a"));
+        assert!(Ignored::parse("**").unwrap().has("a"));
+    }
+
+    #[test]
+    fn a_file_with_a_line_that_is_no_pattern_is_refused() {
+        use PatternError::{Backslash, Letter, Open, Path};
+        for (line, reason) in [
+            ("[secret.txt", Open),
+            ("keys/[a-z", Open),
+            ("keys/[a-", Open),
+            ("keys/[]", Letter),
+            ("keys/[^]", Letter),
+            ("keys/[a-]x", Letter),
+            ("keys/[-a]x", Letter),
+            ("!keys/[", Open),
+            ("secret.txt\\", Backslash),
+            ("!", Path),
+            ("! ", Path),
+        ] {
+            let refused =
+                Ignored::parse(&format!("\u{feff}# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
+            assert_eq!((refused.line, refused.reason), (3, reason), "{refused}");
+        }
+        let refused = Ignored::parse("[secret.txt").unwrap_err();
+        assert_eq!(
+            refused.to_string(),
+            r#"line 1: "[secret.txt" is no pattern: its [ has no ] behind it"#
+        );
+        // A slash between brackets parts nothing.
+        assert!(Ignored::parse("a[b/c]d").unwrap().has("acd"));
     }
 }

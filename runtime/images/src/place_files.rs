@@ -2,12 +2,13 @@
 
 use std::io::{self, PipeReader, Read};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 
 use crate::error::ArchiveError;
 use crate::ids::Ids;
-use crate::pack::{Manner, end_archive, pack_directory};
+use crate::pack::{PackMode, end_archive, pack_directory};
 use crate::permissions::Permissions;
-use crate::unpack::{Into, Limits, unpack_files};
+use crate::unpack::{Into, Limits, unpack_below, unpack_files};
 
 /// How files are put into a directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct Extract {
     pub mode: Option<Permissions>,
     /// The users of the container that it is for, if they are not the host's.
     pub ids: Option<Ids>,
+    /// Links to directories are followed, below the root of all.
+    pub follow_links: bool,
 }
 
 /// Unpacks an archive, plain or gzipped, into a directory. Nothing outside of it is reached: no link is followed.
@@ -32,13 +35,31 @@ pub fn extract(reader: impl Read + Send, directory: OwnedFd, how: Extract) -> Re
     unpack_files(reader, directory, Limits::default(), Into::There(how)).map(drop)
 }
 
+/// Unpacks an archive below a directory of a root file system. Links to directories lead where programs find them: what belongs
+/// into `lib` goes to `usr/lib` where that is meant.
+///
+/// # Errors
+/// As [`extract`].
+pub fn extract_below(
+    reader: impl Read + Send,
+    root: OwnedFd,
+    below: &Path,
+    how: Extract,
+) -> Result<(), ArchiveError> {
+    let how = Extract {
+        follow_links: true,
+        ..how
+    };
+    unpack_below(reader, root, below, Into::There(how)).map(drop)
+}
+
 /// Copies all that is in a directory, with the owners that it has on disk, and its own owner, mode and time, to another one that is empty.
 ///
 /// # Errors
 /// When one cannot be read or the other not be written.
 pub fn copy_tree(from: OwnedFd, to: OwnedFd) -> Result<(), ArchiveError> {
     piped(
-        (from, Manner::Everything, &[], None),
+        (from, PackMode::Everything, &[], None),
         |reader| extract(reader, to, Extract::default()),
         ArchiveError::Read,
     )
@@ -46,7 +67,7 @@ pub fn copy_tree(from: OwnedFd, to: OwnedFd) -> Result<(), ArchiveError> {
 
 /// Packs a directory in a thread of its own while `unpack` reads the archive; `failed` tells of what cannot be packed.
 pub(crate) fn piped<T, E>(
-    (directory, manner, skip, ids): (OwnedFd, Manner, &[&[u8]], Option<Ids>),
+    (directory, manner, skip, ids): (OwnedFd, PackMode, &[&[u8]], Option<Ids>),
     unpack: impl FnOnce(PipeReader) -> Result<T, E>,
     failed: impl Fn(io::Error) -> E,
 ) -> Result<T, E> {

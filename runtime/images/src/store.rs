@@ -4,6 +4,13 @@
 //! is named by the digest of the plain archive: `diff` has the files, `size` their bytes, `archive` the compressed form that
 //! others get, and `archive.json` its digest. `names.json` has the names, `partial` what is still being downloaded, `init-1`
 //! is the layer on top of all. Whatever becomes visible is complete and on disk: it is made below `tmp` and renamed.
+//!
+//! ```text
+//!   pull, load, build ──► tmp ── flush, rename ──► layers ──► configs ──► names.json
+//! ```
+//!
+//! An image points to layers, and a name to an image. So they appear in this order and go in the other one: a power cut in between may
+//! leave a layer without an image, and never an image without its layers.
 
 mod build_cache;
 mod config;
@@ -22,7 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_wire::docker::ImageConfig;
-use berth_wire::oci::Manifest;
+use berth_wire::oci::{Manifest, Platform};
 
 use crate::builtin::Builtin;
 use crate::error::{ArchiveError, ImageError};
@@ -279,6 +286,19 @@ impl ImageStore {
         changes: &[String],
         message: &str,
     ) -> Result<Image, ImageError> {
+        self.import_for(&Platform::default(), reader, (reference, changes, message))
+    }
+
+    /// The same for another platform than this machine's; what that one does not say is of this machine.
+    ///
+    /// # Errors
+    /// As above.
+    pub fn import_for(
+        &self,
+        platform: &Platform,
+        reader: impl Read + Send,
+        (reference, changes, message): (Option<&str>, &[String], &str),
+    ) -> Result<Image, ImageError> {
         let reference = reference.map(Reference::parse_new).transpose()?;
         let mut config = ImageConfig::default();
         changes::apply(&mut config, changes)?;
@@ -289,7 +309,7 @@ impl ImageStore {
             }
             // What others get of it is packed here, and has other bytes than what came.
             let diff_id = own_digest(&place.join("diff")).map_err(ImageError::io("reading the new layer"))?;
-            let document = Document::new(config, message, &diff_id);
+            let document = Document::new(config, message, &diff_id).on(platform);
             self.add(&place, files.named(diff_id), reference, document)
         });
         self.forget(&place);
@@ -351,12 +371,7 @@ impl ImageStore {
             (state.images.contains_key(&id), missing)
         };
         if let Some(layer) = missing {
-            let path = self.files_of(&layer);
-            return Err(ImageError::LayerMissing {
-                image: id,
-                layer,
-                path,
-            });
+            return Err(self.missing(&id, &layer));
         }
         if !known {
             write_file(&self.temporary(), &self.config_path(&id), &new.bytes).map_err(failed())?;
@@ -367,6 +382,7 @@ impl ImageStore {
         }
         if !new.names.is_empty() {
             self.set_names(|names| names.extend(new.names.iter().map(|name| (name.clone(), id.clone()))))?;
+            self.note_naming(&id);
         }
         self.state().image(&id)
     }
@@ -510,7 +526,11 @@ impl ImageStore {
         let (upper, work) = (container_dir.join("upper"), container_dir.join("work"));
         make_directory(&upper, ROOT_MODE).map_err(failed())?;
         make_directory(&work, PRIVATE).map_err(failed())?;
-        let layers = layers.iter().rev().map(|layer| self.files_of(layer));
+        // overlayfs takes no directory twice. Of a layer that an image has twice the upper place counts: whatever the lower one
+        // adds, changes or hides, it does once more.
+        let mut seen = BTreeSet::new();
+        let layers = layers.iter().rev().filter(|layer| seen.insert(*layer));
+        let layers = layers.map(|layer| self.files_of(layer));
         Ok(ContainerLayers {
             lower: std::iter::once(self.root.join(INIT_LAYER))
                 .chain(layers)

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::archive::{Archive, Entry, Kind};
 use crate::compression::inflate;
@@ -98,7 +98,7 @@ pub(crate) fn unpack_plain(
     limits: Limits,
 ) -> Result<Unpacked, ArchiveError> {
     let mut hashed = digest::Reader::new(reader);
-    let files = put_all(&mut hashed, root, limits, Into::Layer)?;
+    let files = put_all(&mut hashed, root, limits, Into::Layer, Vec::new())?;
     Ok(files.named(hashed.finish()))
 }
 
@@ -110,10 +110,31 @@ pub(crate) fn unpack_files(
     into: Into,
 ) -> Result<Files, ArchiveError> {
     let (_, plain) = inflate(reader).map_err(ArchiveError::Read)?;
-    put_all(plain, root, limits, into)
+    put_all(plain, root, limits, into, Vec::new())
 }
 
-fn put_all(reader: impl Read, root: OwnedFd, limits: Limits, into: Into) -> Result<Files, ArchiveError> {
+/// The same below a directory of `root`.
+pub(crate) fn unpack_below(
+    reader: impl Read + Send,
+    root: OwnedFd,
+    below: &Path,
+    into: Into,
+) -> Result<Files, ArchiveError> {
+    let (_, plain) = inflate(reader).map_err(ArchiveError::Read)?;
+    let below = parts(below.as_os_str().as_bytes()).map_err(|reason| ArchiveError::Refused {
+        path: below.display().to_string(),
+        reason,
+    })?;
+    put_all(plain, root, Limits::default(), into, below)
+}
+
+fn put_all(
+    reader: impl Read,
+    root: OwnedFd,
+    limits: Limits,
+    into: Into,
+    below: Vec<Vec<u8>>,
+) -> Result<Files, ArchiveError> {
     let mut archive = Archive::new(Limited {
         inner: reader,
         left: limits.bytes,
@@ -122,6 +143,7 @@ fn put_all(reader: impl Read, root: OwnedFd, limits: Limits, into: Into) -> Resu
     let mut layer = Layer {
         place: LayerDirectory::new(root, into),
         into,
+        below,
         directories: BTreeMap::new(),
         size: 0,
     };
@@ -158,6 +180,8 @@ impl<R: Read> Read for Limited<R> {
 struct Layer {
     place: LayerDirectory,
     into: Into,
+    /// The directory that everything goes into.
+    below: Vec<Vec<u8>>,
     /// Mode, owner and time of directories, set at the end: what is put into a directory changes its time.
     directories: BTreeMap<Vec<Vec<u8>>, Meta>,
     size: u64,
@@ -177,7 +201,7 @@ impl Layer {
                 Kind::Directory if matches!(self.into, Into::There(how) if how.keep_root) => Ok(()),
                 Kind::Directory => {
                     let meta = self.meta(entry).map_err(refused)?;
-                    self.directories.insert(Vec::new(), meta);
+                    self.directories.insert(self.below.clone(), meta);
                     Ok(())
                 }
                 Kind::Unknown => Ok(()),
@@ -211,7 +235,8 @@ impl Layer {
         name: &[u8],
         content: &mut impl Read,
     ) -> Result<(), Problem> {
-        self.place.enter(parents)?;
+        let parents = [self.below.as_slice(), parents].concat();
+        self.place.enter(&parents)?;
         let layer = self.into == Into::Layer;
         if layer && name == WHITEOUT_OPAQUE {
             return self.place.make_opaque();
@@ -222,7 +247,7 @@ impl Layer {
         match entry.kind {
             Kind::Directory => {
                 self.place.directory(name)?;
-                let mut path = parents.to_vec();
+                let mut path = parents;
                 path.push(name.to_vec());
                 let meta = self.meta(entry)?;
                 self.directories.insert(path, meta);
@@ -235,7 +260,8 @@ impl Layer {
             Kind::Symlink => self.place.symlink(name, &entry.link, &self.meta(entry)?)?,
             Kind::HardLink => {
                 let target = self::parts(&entry.link).map_err(Problem::Refused)?;
-                self.place.hard_link(name, &target)?;
+                self.place
+                    .hard_link(name, &[self.below.as_slice(), &target].concat())?;
             }
             Kind::CharacterDevice | Kind::BlockDevice | Kind::Fifo => {
                 self.place

@@ -181,7 +181,9 @@ impl<'a> Cgroup<'a> {
     /// on its place is the user's own.
     pub(crate) fn seal(&self) -> Option<StageStep> {
         let path = PathBuf::from(TARGET);
-        let ours = self.spec.mounts.iter().all(|mount| mount.target != path);
+        let places = [path.as_path(), Path::new("/sys")];
+        let mut given = self.spec.mounts.iter();
+        let ours = given.all(|mount| !places.contains(&mount.target.as_path()));
         (ours && !self.spec.privileged && !self.layout.is_v2()).then_some(StageStep::ReadonlyPath { path })
     }
 

@@ -53,6 +53,8 @@ pub struct Facts {
     pub kernel_release: String,
     /// `uname -n`: the name that a container with the host's network gets.
     pub hostname: String,
+    /// Where the engine keeps everything; empty when that is not known.
+    pub data_dir: PathBuf,
 }
 
 /// The file that takes the weight of a control group's use of block devices.

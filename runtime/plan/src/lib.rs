@@ -28,6 +28,7 @@ pub use lsm::{
     AppArmor, Context, DEFAULT_PROFILE, Labels, Relabel, Selinux, level_of, may_be_relabelled, mount_label,
     shown_profile,
 };
+pub use mounts::OWN_FILES;
 pub use network::{hosts, port_steps, resolv_conf};
 pub use plan::{account, plan, plan_exec};
 pub use remap::{IdMap, IdRange, LEAST_IDS, NOBODY, RangeError, range_of};
@@ -35,7 +36,7 @@ pub use resolve::{
     Given, MASKED_PATHS, READ_ONLY_PATHS, named, resolve, resolve_exec, resolve_update, resolve_with,
     volume_name,
 };
-pub use seccomp::front_filter;
+pub use seccomp::{front_filter, unknown_calls};
 pub use spec::{
     CgroupNamespace, CpuQuota, DeviceRequest, Dns, ExecPlacement, ExecSpec, ExtraHost, FoundDevice, Ipc,
     Limits, LinkedHost, Log, MountSource, Network, Placement, PublishedPort, Sharing, Spec, UserMount,

@@ -20,7 +20,7 @@ const DEV_SIZE: &str = "65536k";
 const INIT: &str = "/sbin/.berth-init";
 
 /// Files of the container's own directory, and where they appear.
-const OWN_FILES: [(&str, &str); 3] = [
+pub const OWN_FILES: [(&str, &str); 3] = [
     ("resolv.conf", "/etc/resolv.conf"),
     ("hostname", "/etc/hostname"),
     ("hosts", "/etc/hosts"),
@@ -43,13 +43,23 @@ pub(crate) fn stage_steps(
     placement: &Placement,
     group: &Cgroup<'_>,
 ) -> Vec<StageStep> {
-    let replaced = |target: &str| spec.mounts.iter().any(|mount| mount.target == Path::new(target));
+    let given_at = |target: &Path| spec.mounts.iter().find(|mount| mount.target == target);
+    let replaced = |target: &str| given_at(Path::new(target)).is_some();
+    // Devices of the host come with terminals, queues and memory.
+    let host_devices = given_at(Path::new(DEV));
     let mut steps = Vec::new();
     for mut mount in system_mounts(spec) {
         if LABELLED.contains(&mount.kind.as_str()) {
             mount.options.extend(lsm::mount_option(spec, facts));
         }
-        if replaced(&mount.target.to_string_lossy()) {
+        if let Some(devices) = host_devices.filter(|_| mount.target == Path::new(DEV)) {
+            steps.push(user_mount(devices, placement));
+            continue;
+        }
+        let is_hosts = host_devices.is_some()
+            && mount.target.starts_with(DEV)
+            && (mount.target != Path::new(SHM) || spec.ipc == Ipc::Private);
+        if is_hosts || replaced(&mount.target.to_string_lossy()) {
             continue;
         }
         if mount.target == Path::new(PROC) && sharing::processes(spec) {
@@ -74,8 +84,10 @@ pub(crate) fn stage_steps(
         }
     }
     let remapped = sharing::users(spec, facts).is_some();
-    steps.extend(devices::nodes(facts, remapped));
-    steps.extend(devices::given(&placement.devices, remapped));
+    if host_devices.is_none() {
+        steps.extend(devices::nodes(facts, remapped));
+        steps.extend(devices::given(&placement.devices, remapped));
+    }
     let given = by_depth(spec, placement).into_iter();
     steps.extend(given.map(|step| labelled(step, spec, facts)));
     if spec.init {
@@ -165,6 +177,9 @@ pub(crate) fn init(command: Command) -> Command {
 /// Where processes are seen.
 const PROC: &str = "/proc";
 
+/// Where devices are.
+const DEV: &str = "/dev";
+
 /// Where memory is shared.
 const SHM: &str = "/dev/shm";
 
@@ -208,7 +223,9 @@ fn by_depth(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
         relabel: None,
     });
     let own = own.filter(|own| spec.mounts.iter().all(|mount| mount.target != own.target));
-    let mut mounts: Vec<UserMount> = own.chain(spec.mounts.iter().cloned()).collect();
+    // Devices of the host are there already.
+    let given = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV));
+    let mut mounts: Vec<UserMount> = own.chain(given.cloned()).collect();
     mounts.sort_by_key(|mount| mount.target.components().count());
     mounts.iter().map(|mount| user_mount(mount, placement)).collect()
 }

@@ -59,7 +59,7 @@ pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError>
 
 /// Files, then ports and namespace, then what leads from the one to the other.
 pub(crate) fn host_steps(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<HostStep> {
-    let mut steps: Vec<HostStep> = placement.ports.iter().map(reserve).collect();
+    let mut steps: Vec<HostStep> = placement.ports.iter().filter_map(reserve).collect();
     // A network belongs to the users that it is made for.
     let own = matches!(spec.network, Network::Bridge | Network::None);
     let users = sharing::users(spec, facts).filter(|_| own);
@@ -88,15 +88,16 @@ pub(crate) fn host_steps(spec: &Spec, facts: &Facts, placement: &Placement) -> V
 #[must_use]
 pub fn port_steps(ports: &[PublishedPort], endpoint: &Endpoint) -> Vec<HostStep> {
     let publish = ports.iter().filter_map(|port| publish(port, endpoint));
-    ports.iter().map(reserve).chain(publish).collect()
+    ports.iter().filter_map(reserve).chain(publish).collect()
 }
 
-fn reserve(port: &PublishedPort) -> HostStep {
-    HostStep::ReservePort {
+/// A port by itself is held by a socket. For a long row those would be too many: its rules are all that it has.
+fn reserve(port: &PublishedPort) -> Option<HostStep> {
+    (port.more == 0).then_some(HostStep::ReservePort {
         protocol: port.protocol,
         address: port.host_ip,
         port: port.host_port,
-    }
+    })
 }
 
 /// Leads a port to the container, if it has an address of that family.
@@ -111,6 +112,7 @@ fn publish(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostStep> {
         host_port: port.host_port,
         address,
         port: port.container_port,
+        more: port.more,
     })
 }
 
@@ -129,7 +131,11 @@ pub(crate) fn files(spec: &Spec, facts: &Facts, placement: &Placement) -> Vec<Ho
     vec![
         file("hosts", {
             let endpoints = placement.network.iter().chain(&placement.more_networks);
-            hosts(spec, endpoints, &placement.links, placement.host)
+            if spec.network == Network::Host && spec.extra_hosts.is_empty() && !placement.hosts.is_empty() {
+                placement.hosts.clone()
+            } else {
+                hosts(spec, endpoints, &placement.links, placement.host)
+            }
         }),
         file("hostname", format!("{}\n", spec.hostname)),
         file(
@@ -188,11 +194,14 @@ pub fn hosts<'a>(
     for link in links {
         line(&mut text, IpAddr::V4(link.address), &link.names);
     }
-    let names = if spec.domainname.is_empty() {
-        spec.hostname.clone()
-    } else {
-        format!("{0}.{1} {0}", spec.hostname, spec.domainname)
-    };
+    let mut names = spec.hostname.clone();
+    if !spec.domainname.is_empty() {
+        names = format!("{names}.{}", spec.domainname);
+    }
+    // The host name may be a whole one by itself.
+    if let Some((short, _)) = names.split_once('.') {
+        names = format!("{names} {short}");
+    }
     for endpoint in endpoints {
         line(&mut text, IpAddr::V4(endpoint.address), &names);
         if let Some(ipv6) = &endpoint.ipv6 {

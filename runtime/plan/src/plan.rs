@@ -1,4 +1,15 @@
 //! Puts the parts of a plan together, in the order in which they have to be done.
+//!
+//! Everything that a start can ask is decided here, before the kernel is touched: users, mounts, capabilities, the seccomp filter,
+//! addresses. What comes out is a flat list of steps with owned, absolute data:
+//!
+//! ```text
+//!   host:   addresses, ports, cgroups          carried out by the engine, undone in reverse order
+//!   stage:  namespaces, mounts, rights, exec   carried out between clone and exec, where nothing may allocate
+//! ```
+//!
+//! So the executor decides nothing and reads no configuration, and a plan is a text that tests compare. Steps that decide for themselves
+//! would have to be tested on a kernel, one combination after the other.
 
 use std::path::PathBuf;
 

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use crate::capabilities;
 use crate::error::PlanError;
 use crate::facts::{Architecture, Facts};
+use crate::spec::Spec;
 pub use front::front_filter;
 use program::Action;
 use tables::Table;
@@ -92,8 +93,23 @@ enum Errno {
     NotImplemented,
 }
 
-/// Makes the filter. It takes well under a millisecond.
+/// The filters of containers with the usual capabilities. To make one takes a twentieth of a container's start.
+static USUAL: LazyLock<Vec<(Architecture, Vec<u64>)>> = LazyLock::new(|| {
+    let machines = [Architecture::X86_64, Architecture::Aarch64].into_iter();
+    let made = machines.map(|machine| Some((machine, make(machine, capabilities::DEFAULT).ok()?)));
+    made.flatten().collect()
+});
+
+/// The filter of a container with these capabilities.
 pub(crate) fn filter(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
+    let mut usual = USUAL.iter().filter(|_| capabilities == capabilities::DEFAULT);
+    match usual.find(|(known, _)| *known == architecture) {
+        Some((_, program)) => Ok(program.clone()),
+        None => make(architecture, capabilities),
+    }
+}
+
+fn make(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
     let profile = &*DEFAULT_PROFILE;
     let tables = tables::of(architecture);
     let parts: Vec<_> = tables
@@ -133,6 +149,30 @@ pub(crate) fn filter_of(
     Ok(program)
 }
 
+/// The calls that the profile of a container is to forbid and does not, since no machine that is known has them: they may be
+/// written wrong. By a profile that forbids what it does not name they are forbidden.
+pub fn unknown_calls(spec: &Spec, facts: &Facts) -> Vec<String> {
+    let profile = spec.seccomp_profile.as_ref().filter(|_| spec.seccomp);
+    let profile = profile.and_then(|profile| custom::parse(profile).ok());
+    let (Some(profile), Some(architecture)) = (profile, facts.architecture) else {
+        return Vec::new();
+    };
+    let [own, _] = tables::of(architecture);
+    let is_known = |name: &str| {
+        let machines = [Architecture::X86_64, Architecture::Aarch64];
+        let mut tables = machines.into_iter().flat_map(tables::of);
+        tables.any(|table| table.numbers.contains_key(name))
+    };
+    let mut names = profile.forbidden(own, spec.capabilities, facts);
+    names.retain(|name| !is_known(name));
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// Whether an answer lets a call through.
+fn is_let_through(answer: u32) -> bool {
+    [ALLOW, LOG].contains(&(answer & ACTION))
+}
+
 /// The first of some calls, by name and arguments, that a filter does not let through.
 pub(crate) fn refused<'a>(
     program: &[u64],
@@ -151,7 +191,7 @@ pub(crate) fn refused<'a>(
                 arguments,
             },
         )?;
-        Some([ALLOW, LOG].contains(&(answer & ACTION)))
+        Some(is_let_through(answer))
     };
     let mut calls = calls.into_iter();
     calls

@@ -10,7 +10,7 @@ use crate::facts::IoWeight;
 use crate::lsm::{Labels, Relabel};
 use crate::step::{
     DeviceKind, DeviceRule, Endpoint, LogLimit, MountFlags, MountOption, Propagation, Protocol, Rlimit,
-    ServicePort, Stdin, TerminalSize,
+    ServicePort, Stdin, TerminalSize, is_zero,
 };
 
 /// A container, completely described. Kept in its record: every start makes a plan of it.
@@ -245,11 +245,10 @@ pub struct PublishedPort {
     /// The last port of a range that begins with that one, of which any free one will do; 0 without a range.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_port: u16,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
-fn is_zero(port: &u16) -> bool {
-    *port == 0
+    /// So many further ports of the container are published in the same way, each at the next port of the host. No sockets hold
+    /// those of such a row.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub more: u16,
 }
 
 /// A mount that the user asked for.
@@ -394,6 +393,8 @@ pub struct Placement {
     pub host: Ipv4Addr,
     /// The host's `/etc/resolv.conf`.
     pub resolv_conf: String,
+    /// The host's `/etc/hosts`, for a container with the host's network.
+    pub hosts: String,
     /// The engine's own directory in each hierarchy, relative to the mount point; for a container without one of its own.
     pub cgroup_parent: String,
     /// The published ports, with every host port chosen.

@@ -163,7 +163,15 @@ pub enum HostStep {
         address: IpAddr,
         /// The container's port.
         port: u16,
+        /// So many further ports are led in the same way, each to the next port of the container.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        more: u16,
     },
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+pub(crate) fn is_zero(number: &u16) -> bool {
+    *number == 0
 }
 
 /// How device rules reach the kernel.

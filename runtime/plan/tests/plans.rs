@@ -19,6 +19,7 @@ const ID: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcd
 
 const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:web:/srv:/bin/false\n";
 const GROUP: &str = "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6:other\n";
+const HOSTS: &str = "127.0.0.1 localhost the-host\n10.1.1.9 nas\n";
 const RESOLV_CONF: &str = "# made by hand\nnameserver 127.0.0.53\nnameserver 10.1.1.1\nsearch a.example b.example\n\
     options edns0\n";
 
@@ -75,6 +76,7 @@ fn facts(v2: bool) -> Facts {
         users: None,
         kernel_release: "6.18.0".to_owned(),
         hostname: "the-host".to_owned(),
+        data_dir: PathBuf::from("/data"),
     }
 }
 
@@ -181,6 +183,7 @@ impl Case {
             link_env: Vec::new(),
             host: Ipv4Addr::new(172, 29, 0, 1),
             resolv_conf: RESOLV_CONF.to_owned(),
+            hosts: HOSTS.to_owned(),
             cgroup_parent: "berth".to_owned(),
             ports: ports.collect(),
             devices: devices(&spec),

@@ -55,20 +55,20 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads the header `X-Registry-Auth`.
-    ///
-    /// # Errors
-    /// When it is neither empty nor a document in base64.
-    pub fn from_header(text: &str) -> Result<Option<Self>, CredentialsError> {
-        if text.is_empty() {
-            return Ok(None);
-        }
-        let bytes = URL
-            .decode(text)
-            .or_else(|_| PLAIN.decode(text))
-            .map_err(|_| CredentialsError)?;
-        let credentials: Self = serde_json::from_slice(&bytes).map_err(|_| CredentialsError)?;
-        credentials.whole().map(Some)
+    /// Reads the header `X-Registry-Auth`. What is no document in base64 says that nobody has logged in: programs have to send
+    /// something, and many send `123` or `{}`.
+    #[must_use]
+    pub fn from_header(text: &str) -> Option<Self> {
+        let bytes = URL.decode(text).or_else(|_| PLAIN.decode(text)).ok()?;
+        Self::from_document(&bytes)
+    }
+
+    /// Reads the document itself, which old clients send in the body of a request.
+    #[must_use]
+    pub fn from_document(bytes: &[u8]) -> Option<Self> {
+        let credentials: Self = serde_json::from_slice(bytes).ok()?;
+        let credentials = credentials.whole().ok()?;
+        Some(credentials).filter(|credentials| !credentials.is_empty())
     }
 
     /// Writes the header.
@@ -136,22 +136,23 @@ mod tests {
 
     #[test]
     fn what_clients_send_is_read() {
-        assert_eq!(Credentials::from_header(""), Ok(None));
-        assert!(Credentials::from_header("e30=").unwrap().unwrap().is_empty());
+        // Nothing, and `{}`, `123`, `""` and `null` as they are or in base64.
+        for nobody in [
+            "", "e30=", "{}", "123", "MTIz", "IiI=", "bnVsbA==", "%", "IngiCg==",
+        ] {
+            assert_eq!(Credentials::from_header(nobody), None, "{nobody}");
+        }
         let sent = Credentials {
             username: "me".to_owned(),
             password: "a?b>c".to_owned(),
             ..Credentials::default()
         };
-        let read = Credentials::from_header(&sent.to_header()).unwrap().unwrap();
+        let read = Credentials::from_header(&sent.to_header()).unwrap();
         assert_eq!(read, sent);
         let joined = r#"{"auth":"bWU6YT9iPmM=","email":null}"#;
         let header = base64::engine::general_purpose::STANDARD_NO_PAD.encode(joined);
-        assert_eq!(Credentials::from_header(&header).unwrap().unwrap(), sent);
-        for wrong in ["%", "IngiCg=="] {
-            let read = Credentials::from_header(wrong);
-            assert_eq!(read, Err(CredentialsError), "{wrong}");
-        }
+        assert_eq!(Credentials::from_header(&header).unwrap(), sent);
+        assert_eq!(Credentials::from_document(joined.as_bytes()).unwrap(), sent);
         assert!(!format!("{sent:?}").contains("a?b"));
     }
 }

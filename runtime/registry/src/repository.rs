@@ -51,6 +51,7 @@ pub struct Repository {
     pub(crate) places: Vec<Place>,
     pub(crate) client: Client<Connector, Body>,
     pub(crate) proxies: Arc<Matcher>,
+    pub(crate) options: Arc<RegistryOptions>,
     pub(crate) name: String,
     pub(crate) credentials: Option<Credentials>,
 }
@@ -113,6 +114,7 @@ impl Registries {
             places: places.collect(),
             client,
             proxies: Arc::clone(&self.proxies),
+            options: Arc::clone(&self.options),
             name: name.to_owned(),
             credentials: credentials.filter(|credentials| !credentials.is_empty()),
         }

@@ -22,6 +22,15 @@ const REDIRECTIONS: usize = 10;
 /// What a refusal may say.
 const REFUSAL_LIMIT: usize = 64 * 1024;
 
+/// Where a place with TLS may send its clients on to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    /// To places with TLS.
+    Guarded,
+    /// Anywhere: what comes is checked by its digest.
+    Any,
+}
+
 /// A request that can be sent again, except for its body.
 #[derive(Debug, Clone)]
 pub(crate) struct Ask {
@@ -43,6 +52,16 @@ impl Ask {
             headers: HeaderMap::new(),
             actions,
             from: None,
+        }
+    }
+
+    /// Many registries keep their blobs on hosts without TLS.
+    fn way(&self) -> Way {
+        let is_read = matches!(self.method, Method::GET | Method::HEAD);
+        if is_read && self.path.starts_with("/blobs/sha256:") {
+            Way::Any
+        } else {
+            Way::Guarded
         }
     }
 
@@ -92,7 +111,8 @@ impl Repository {
     }
 
     /// Sends a request with what opens the place, follows where it leads, and turns refusals into errors. Where the place does
-    /// not yet know who asks, a request with a body may have to be sent again.
+    /// not yet know who asks, a request with a body may have to be sent again. What opens the place is for its host alone: where
+    /// the place sends its clients on to another one, that one gets the request without it, also when it asks for a password.
     pub(crate) async fn ask(
         &self,
         place: &Place,
@@ -101,13 +121,25 @@ impl Repository {
     ) -> Result<Response<Incoming>, RegistryError> {
         let host = &place.host.authority;
         let url = self.url_of(place, &ask.path).await?;
+        let root = self.url(place, "/v2/").await?;
+        check_guarded(place, &root, &url)?;
+        if !may_see_key(&root, &url) {
+            let answer = self
+                .exchange(place, &ask.method, url, ask.headers.clone(), body)
+                .await?;
+            return if answer.status().is_success() {
+                Ok(answer)
+            } else {
+                Err(refusal(host, answer).await)
+            };
+        }
         let keys = || place.keys.lock().unwrap_or_else(PoisonError::into_inner);
         let scope = self.scope(ask);
         let mut headers = ask.headers.clone();
         let known = keys().get(&scope).cloned();
         headers.extend(known.map(|key| (AUTHORIZATION, key)));
         let answer = self
-            .exchange(place, &ask.method, url.clone(), headers, body)
+            .follow(place, (&ask.method, url.clone()), headers, body, ask.way())
             .await?;
         let challenge = match answer.status() {
             StatusCode::UNAUTHORIZED => challenge(answer.headers()),
@@ -127,7 +159,9 @@ impl Repository {
         if !matches!(ask.method, Method::GET | Method::HEAD | Method::POST) {
             return Err(refusal(host, answer).await);
         }
-        let answer = self.exchange(place, &ask.method, url, headers, empty()).await?;
+        let answer = self
+            .follow(place, (&ask.method, url), headers, empty(), ask.way())
+            .await?;
         if answer.status().is_success() {
             return Ok(answer);
         }
@@ -185,9 +219,21 @@ impl Repository {
         &self,
         place: &Place,
         method: &Method,
-        mut url: Uri,
+        url: Uri,
+        headers: HeaderMap,
+        body: Body,
+    ) -> Result<Response<Incoming>, RegistryError> {
+        self.follow(place, (method, url), headers, body, Way::Guarded)
+            .await
+    }
+
+    async fn follow(
+        &self,
+        place: &Place,
+        (method, mut url): (&Method, Uri),
         mut headers: HeaderMap,
         body: Body,
+        way: Way,
     ) -> Result<Response<Incoming>, RegistryError> {
         let host = &place.host.authority;
         let mut body = Some(body);
@@ -222,20 +268,36 @@ impl Repository {
                 .and_then(|value| value.to_str().ok());
             let next = next.and_then(|next| joined(&url, next));
             let next = next.ok_or_else(|| RegistryError::unexpected(host, "it redirects to nowhere"))?;
-            if url.scheme_str() == Some("https") && next.scheme_str() != Some("https") && !place.host.insecure
-            {
-                return Err(RegistryError::unexpected(
-                    host,
-                    format!("it redirects to {next}, which has no TLS"),
-                ));
+            if way == Way::Guarded {
+                check_guarded(place, &url, &next)?;
             }
-            if next.authority() != url.authority() {
+            if !may_see_key(&url, &next) {
                 headers.remove(AUTHORIZATION);
             }
             url = next;
         }
         Err(RegistryError::unexpected(host, "it redirects without end"))
     }
+}
+
+/// Fails where a place with TLS sends its clients to one without.
+fn check_guarded(place: &Place, from: &Uri, to: &Uri) -> Result<(), RegistryError> {
+    if from.scheme_str() != Some("https") || to.scheme_str() == Some("https") || place.host.insecure {
+        return Ok(());
+    }
+    let reason = format!("it redirects to {to}, which has no TLS");
+    Err(RegistryError::unexpected(&place.host.authority, reason))
+}
+
+/// Whether what opens one URL may be sent to another: to the same host, and never without TLS where there was some.
+fn may_see_key(from: &Uri, to: &Uri) -> bool {
+    let is_secure = |uri: &Uri| uri.scheme_str() == Some("https");
+    let port = |uri: &Uri| {
+        let usual = if is_secure(uri) { 443 } else { 80 };
+        uri.port_u16().filter(|port| *port != usual)
+    };
+    let host = |uri: &Uri| uri.host().map(str::to_ascii_lowercase);
+    host(from) == host(to) && port(from) == port(to) && (is_secure(to) || !is_secure(from))
 }
 
 pub(crate) fn empty() -> Body {
@@ -304,5 +366,52 @@ pub(crate) async fn refusal(host: &str, answer: Response<Incoming>) -> RegistryE
         host: host.to_owned(),
         status: status.as_u16(),
         message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_opens_a_host_is_for_that_host_alone() {
+        for (from, to, may) in [
+            (
+                "https://r.example.org/v2/",
+                "https://r.example.org/v2/a/blobs/uploads/1?x=y",
+                true,
+            ),
+            (
+                "https://r.example.org/v2/",
+                "https://R.example.org:443/upload",
+                true,
+            ),
+            ("http://r.example.org/v2/", "https://r.example.org/v2/", true),
+            (
+                "http://r.example.org:5000/v2/",
+                "http://r.example.org:5000/upload",
+                true,
+            ),
+            ("https://r.example.org/v2/", "http://r.example.org/upload", false),
+            (
+                "https://r.example.org/v2/",
+                "https://r.example.org:8443/upload",
+                false,
+            ),
+            (
+                "https://r.example.org/v2/",
+                "https://storage.example.org/upload",
+                false,
+            ),
+            (
+                "https://r.example.org/v2/",
+                "https://r.example.org@other.test/upload",
+                false,
+            ),
+            ("http://127.0.0.1:5000/v2/", "http://127.0.0.2:5000/upload", false),
+        ] {
+            let uri = |text: &str| text.parse::<Uri>().unwrap();
+            assert_eq!(may_see_key(&uri(from), &uri(to)), may, "{from} to {to}");
+        }
     }
 }

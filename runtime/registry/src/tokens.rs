@@ -12,6 +12,7 @@ use serde::Deserialize;
 use crate::auth::Challenge;
 use crate::credentials::Credentials;
 use crate::error::RegistryError;
+use crate::hosts::host_of;
 use crate::repository::{Place, Repository};
 use crate::requests::refusal;
 
@@ -75,8 +76,7 @@ impl Repository {
         if let Some(known) = credentials.filter(|known| !known.registrytoken.is_empty()) {
             return plain(&format!("Bearer {}", known.registrytoken));
         }
-        let is_secure = place.host.scheme == Some("https") && !place.host.insecure;
-        if is_secure && credentials.is_some() && !realm.starts_with("https://") {
+        if credentials.is_some() && !self.may_have_password(place, realm) {
             let reason = format!("it wants the password to be sent to {realm}, which has no TLS");
             return Err(RegistryError::unexpected(host, reason));
         }
@@ -95,6 +95,17 @@ impl Repository {
         }
         let request = token_request(host, realm, query, credentials)?;
         self.token(place, realm, request).await
+    }
+
+    /// Whether a server that gives tokens has TLS, or is one of those that are spoken to without.
+    fn may_have_password(&self, place: &Place, realm: &str) -> bool {
+        let Ok(uri) = realm.parse::<Uri>() else {
+            return false;
+        };
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let authority = authority.rsplit('@').next().unwrap_or_default();
+        let is_beside = place.host.insecure && host_of(authority) == host_of(&place.host.authority);
+        uri.scheme_str() == Some("https") || is_beside || self.options.is_insecure(authority)
     }
 
     /// Asks the server that gives tokens.
@@ -179,4 +190,34 @@ fn form(pairs: &[(&str, &str)]) -> String {
         .map(|(key, value)| format!("{key}={}", encoded(value)))
         .collect();
     pairs.join("&")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::hosts::RegistryOptions;
+    use crate::repository::Registries;
+
+    #[test]
+    fn passwords_go_to_servers_with_tls_or_to_those_that_need_none() {
+        let options = RegistryOptions {
+            insecure: vec!["registry.lan:5000".to_owned(), "10.1.0.0/16".to_owned()],
+            ..RegistryOptions::default()
+        };
+        let registries = Registries::new(options);
+        for (registry, realm, may) in [
+            ("r.example.org", "https://auth.example.org/token", true),
+            ("r.example.org", "http://auth.example.org/token", false),
+            ("r.example.org", "http://r.example.org/token", false),
+            ("registry.lan:5000", "http://registry.lan:5001/token", true),
+            ("registry.lan:5000", "http://10.1.2.3/token", true),
+            ("registry.lan:5000", "http://auth.example.org/token", false),
+            ("localhost:5000", "http://127.0.0.1:5001/token", true),
+            ("localhost:5000", "http://localhost@auth.example.org/token", false),
+            ("localhost:5000", "token", false),
+        ] {
+            let repository = registries.repository(registry, "app", None);
+            let found = repository.may_have_password(repository.own(), realm);
+            assert_eq!(found, may, "{registry}: {realm}");
+        }
+    }
 }

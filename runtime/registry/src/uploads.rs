@@ -59,7 +59,8 @@ impl Repository {
         let ask = Ask::new(Method::HEAD, format!("/blobs/{}", blob.digest), "pull,push");
         match self.ask(self.own(), &ask, empty()).await {
             Ok(_) => return Ok(Upload::Known),
-            Err(error) if error.kind() == RegistryErrorKind::NotFound => {}
+            // Who may only push is not told what is there; whether that may be done is said by the upload.
+            Err(RegistryError::Refused { .. }) => {}
             Err(error) => return Err(error),
         }
         for other in from.iter().filter(|other| **other != self.name) {

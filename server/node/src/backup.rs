@@ -23,6 +23,10 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+/// Backups that are read at the same time; one more is refused with 503. Each keeps alive what the state was at its
+/// beginning, so that many of them, read slowly, could take much memory.
+pub(crate) const MAX_BACKUPS: usize = 2;
+
 const MAGIC: &[u8] = b"berth-backup 1\n";
 /// What the first line begins with in every version.
 const NAME: &[u8] = b"berth-backup ";

@@ -43,6 +43,12 @@ pub(crate) fn wall_ms() -> i64 {
     }
 }
 
+/// A state whose cluster time is further behind what is expected than this was stamped long ago, or time stood still.
+const BEHIND_MS: i64 = 2_000;
+
+/// Where all states in this time are behind, time stood still.
+const BEHIND_FOR_MS: Millis = 5_000;
+
 /// How cluster time, which leases run on, relates to the clocks here. It serves rendering only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockOffsets {
@@ -66,10 +72,10 @@ impl ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
     }
 
-    /// Learns from a state's cluster time, which was stamped at `now` or before.
-    pub(crate) fn observe(&mut self, cluster_ms: u64, now: Millis) {
+    /// Learns that cluster time is that and stands still.
+    pub(crate) fn hold(&mut self, cluster_ms: u64, now: Millis) {
         let seen = signed(cluster_ms) - signed(now);
-        if seen > self.cluster + OFFSET_SLACK_MS {
+        if (seen - self.cluster).abs() > WALL_SLACK_MS {
             self.cluster = seen;
         }
     }
@@ -96,6 +102,50 @@ impl ClockOffsets {
     }
 }
 
+/// Follows cluster time by the states that are applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeObserver {
+    pub(crate) offsets: ClockOffsets,
+    /// The cluster time of the newest state.
+    newest_ms: u64,
+    /// Since when all states are behind, and the largest offset among them.
+    behind: Option<(Millis, i64)>,
+}
+
+impl TimeObserver {
+    pub(crate) fn new(offsets: ClockOffsets) -> TimeObserver {
+        TimeObserver {
+            offsets,
+            newest_ms: 0,
+            behind: None,
+        }
+    }
+
+    /// Learns from a state's cluster time, which was stamped at `now` or before.
+    pub(crate) fn observe(&mut self, cluster_ms: u64, now: Millis) {
+        if cluster_ms == self.newest_ms {
+            return;
+        }
+        self.newest_ms = cluster_ms;
+        let seen = signed(cluster_ms) - signed(now);
+        let known = &mut self.offsets.cluster;
+        if seen > *known + OFFSET_SLACK_MS {
+            *known = seen;
+        }
+        if seen + BEHIND_MS >= *known {
+            self.behind = None;
+            return;
+        }
+        let (since, largest) = self.behind.unwrap_or((now, seen));
+        let largest = largest.max(seen);
+        self.behind = Some((since, largest));
+        if now.saturating_sub(since) >= BEHIND_FOR_MS {
+            *known = largest;
+            self.behind = None;
+        }
+    }
+}
+
 fn millis(duration: Duration) -> Millis {
     Millis::try_from(duration.as_millis()).unwrap_or(Millis::MAX)
 }
@@ -106,16 +156,36 @@ fn signed(millis: u64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::ClockOffsets;
+    use super::{ClockOffsets, TimeObserver};
 
     #[test]
     fn an_expiration_does_not_move_with_small_delays() {
-        let mut times = ClockOffsets::new(1_000, 0);
-        let shown = times.wall_of(5_000);
+        let mut times = TimeObserver::new(ClockOffsets::new(1_000, 0));
+        let shown = times.offsets.wall_of(5_000);
         times.observe(2_000, 1_003);
         times.observe(3_010, 2_000);
-        assert_eq!(times.wall_of(5_000), shown);
+        assert_eq!(times.offsets.wall_of(5_000), shown);
         times.observe(9_000, 2_000);
-        assert_eq!(times.wall_of(5_000), shown - 6_000);
+        assert_eq!(times.offsets.wall_of(5_000), shown - 6_000);
+    }
+
+    #[test]
+    fn an_expiration_moves_when_time_stood_still_and_not_for_old_states() {
+        let mut times = TimeObserver::new(ClockOffsets::new(100_000, 0));
+        let shown = times.offsets.wall_of(200_000);
+        // This member was away, and catches up.
+        for old in 1..50 {
+            times.observe(101_000 + old, 60_000 + old);
+        }
+        times.observe(161_000, 61_000);
+        assert_eq!(times.offsets.wall_of(200_000), shown);
+        // No time passed for an hour.
+        for (cluster_ms, now) in [(162_000, 3_662_000), (165_000, 3_665_000), (168_000, 3_668_000)] {
+            times.observe(cluster_ms, now);
+        }
+        assert_eq!(times.offsets.wall_of(200_000), shown + 3_600_000);
+        // The leader knows it at once.
+        times.offsets.hold(168_000, 4_668_000);
+        assert_eq!(times.offsets.wall_of(200_000), shown + 4_600_000);
     }
 }

@@ -2,9 +2,12 @@
 
 use crate::error::BootstrapError;
 use crate::tls::NodeTls;
+use berth_wire::prometheus::Page;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// The settings of a node.
@@ -53,6 +56,63 @@ pub struct NodeConfig {
     pub tls: NodeTls,
     /// What `PUT /config/local/log` does; `None` refuses it.
     pub set_log_level: Option<SetLogLevel>,
+    /// Tells more of this process on the page of metrics.
+    pub more_figures: Option<fn(&mut Page)>,
+    /// What the hosts of a cluster share with this member.
+    pub hosts: Option<HostsSettings>,
+}
+
+/// Settings of a member whose cluster belongs to hosts that run containers together.
+#[derive(Clone, Debug)]
+pub struct HostsSettings {
+    /// Requests with this word in the header `Berth-Hosts-Key` come from a host. Only these may use the keys below
+    /// `/_berth/cluster`, and they may change the members whatever the users of the store are.
+    pub key: String,
+    /// Members that are added get votes only as long as that makes the number of voters odd: two voters are weaker than one. It
+    /// can be switched off while the member runs.
+    pub odd_voters: Arc<AtomicBool>,
+    /// Answers what the page for people asks about hosts.
+    pub pages: Arc<dyn HostPages>,
+}
+
+/// A document or a text, with its type; `None` if there is none.
+pub type HostPage<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, Vec<u8>)>> + Send + 'a>>;
+
+/// What the page for people shows of hosts.
+pub trait HostPages: std::fmt::Debug + Send + Sync {
+    /// Answers for what follows `/berth/hosts/`. Who may not see secrets may not read the logs of containers.
+    fn answer<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a>;
+}
+
+impl NodeConfig {
+    /// A member alone, with the usual times and limits, that nobody can reach yet.
+    #[must_use]
+    pub fn new(name: &str, data_dir: &Path) -> NodeConfig {
+        NodeConfig {
+            name: name.to_owned(),
+            data_dir: data_dir.to_owned(),
+            client_listen: Vec::new(),
+            peer_listen: Vec::new(),
+            advertise_client_urls: Vec::new(),
+            advertise_peer_urls: Vec::new(),
+            initial_cluster: None,
+            discovery: None,
+            discovery_srv: None,
+            discovery_proxy: None,
+            force_new_cluster: false,
+            snapshot_count: 10_000,
+            heartbeat: Duration::from_millis(100),
+            election_timeout: Duration::from_secs(1),
+            cors: Vec::new(),
+            host_whitelist: Vec::new(),
+            metrics_listen: Vec::new(),
+            clients: ClientLimits::default(),
+            tls: NodeTls::default(),
+            set_log_level: None,
+            more_figures: None,
+            hosts: None,
+        }
+    }
 }
 
 /// What clients may hold open, of all ports together where nothing else is said.

@@ -4,6 +4,7 @@
 //! lock                      held with flock while the member runs
 //! member                    version of this layout, identity, founders of the cluster
 //! acquaintances             the other members and their data directories
+//! claimed                   there when another cluster takes this member for one of its own
 //! forced                    there when the member left a cluster whose majority was lost
 //! removed                   there when the member has left its cluster for ever
 //! log/<number>.wal          the write-ahead log (disk/log.rs)
@@ -11,6 +12,7 @@
 //! ```
 
 mod checksummed_file;
+mod claim_note;
 mod error;
 mod files;
 mod identity;
@@ -22,6 +24,7 @@ mod stats;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use claim_note::ClaimNote;
 pub use error::DiskError;
 pub(crate) use identity::{Identity, MemberOrigin, NewMember};
 pub(crate) use known_peers::KnownPeers;
@@ -29,6 +32,7 @@ pub(crate) use prepare::FreeSpace;
 pub(crate) use snapshots::Snapshots;
 pub(crate) use stats::DiskFigures;
 
+use crate::holder;
 use berth_replica::wal::SavedSnapshots as _;
 use berth_replica::{Persist, Recovered, SnapshotMark};
 use berth_store::Store;
@@ -39,6 +43,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The file that tells that another cluster misses this member.
+const CLAIMED: &str = "claimed";
 
 /// The file that tells of a cluster that was left by force.
 const FORCED: &str = "forced";
@@ -96,6 +103,7 @@ pub(crate) struct Opened {
     pub(crate) disk: Disk,
     pub(crate) origin: MemberOrigin,
     pub(crate) known_peers: KnownPeers,
+    pub(crate) claim_note: ClaimNote,
     /// What it held.
     pub(crate) recovered: Recovered,
 }
@@ -184,6 +192,7 @@ impl Disk {
             disk,
             origin,
             known_peers,
+            claim_note: ClaimNote::new(data_dir.join(CLAIMED)),
             recovered,
         })
     }
@@ -218,6 +227,11 @@ impl Disk {
     /// Whether new proposals may be taken.
     pub(crate) fn room(&self) -> FreeSpace {
         self.log.room()
+    }
+
+    /// Whether the log, though it may not grow, has place for small writes beside those that are under way.
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.log.has_reserve()
     }
 
     /// Counters for the metrics page.
@@ -255,6 +269,7 @@ fn lock(data_dir: &Path) -> Result<File, DiskError> {
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(DiskError::InUse {
+            holder: holder::of_file(&path).unwrap_or_else(|| "another process".to_owned()),
             path: data_dir.to_path_buf(),
         }),
         Err(error) => Err(failed(&path, "lock")(error.into())),

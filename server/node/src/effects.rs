@@ -1,6 +1,6 @@
 //! What the replica asks for, done: the log, the answers, the watches, the published view, the snapshots.
 
-use crate::clock::ClockOffsets;
+use crate::clock::TimeObserver;
 use crate::disk::{Disk, DiskError};
 use crate::hub::Hub;
 use crate::membership::Verdict;
@@ -53,7 +53,7 @@ pub(crate) struct Effects {
     pub(crate) proposals: HashMap<RequestId, oneshot::Sender<Reply>>,
     /// Quorum reads without an answer; the replica bounds them.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<(), ReplyError>>>,
-    times: ClockOffsets,
+    times: TimeObserver,
     /// What was published last.
     published: Position,
     /// Where a snapshot's thread reports.
@@ -86,7 +86,7 @@ impl Effects {
             shared,
             proposals: HashMap::new(),
             reads: HashMap::new(),
-            times,
+            times: TimeObserver::new(times),
             published: position,
             requests,
             snapshot: None,
@@ -96,6 +96,11 @@ impl Effects {
             chore: None,
             changes: HashMap::new(),
         }
+    }
+
+    /// Whether renewals still fit into the log, which cannot grow.
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.disk.has_reserve()
     }
 
     /// Lets readers see the state, before any answer tells of it.
@@ -110,20 +115,26 @@ impl Effects {
         self.shared.published.store(Arc::new(Published {
             view: replica.view(),
             status,
-            times: self.times,
+            level: replica.level(),
+            times: self.times.offsets,
         }));
     }
 
-    /// Follows the wall clock.
-    pub(crate) fn tick(&mut self, now: Millis) {
-        let before = self.times;
-        self.times.follow_wall(now);
-        if self.times != before {
+    /// Follows the wall clock, and cluster time where that stands still.
+    pub(crate) fn tick(&mut self, held_time: Option<u64>, now: Millis) {
+        let times = &mut self.times.offsets;
+        let before = *times;
+        times.follow_wall(now);
+        if let Some(cluster_ms) = held_time {
+            times.hold(cluster_ms, now);
+        }
+        if *times != before {
             let published = self.shared.published.load_full();
             self.shared.published.store(Arc::new(Published {
                 view: published.view.clone(),
                 status: published.status,
-                times: self.times,
+                level: published.level,
+                times: *times,
             }));
         }
     }
@@ -170,9 +181,9 @@ impl Effects {
                     index,
                     store,
                 } => self.peers.send_snapshot(message, index, store),
-                Effect::LeaderChanged { .. } => {
+                Effect::LeaderChanged { leader, .. } => {
                     Metrics::add(&self.shared.metrics.leader_changes, 1);
-                    self.peers.cluster().led();
+                    self.peers.cluster().led(leader != 0);
                 }
                 Effect::ChangeReply(reply) => self.answer_change(reply),
                 Effect::RosterChanged => self.roster_changed = true,

@@ -14,8 +14,12 @@ pub enum NodeError {
     #[error("no client address to listen on")]
     NoAddress,
     /// An address cannot be listened on: in use, not of this machine, or not permitted.
-    #[error("cannot listen on {address}")]
+    #[error("{flag} {address}{}", held(.holder.as_deref()))]
     Listen {
+        /// The flag that names it.
+        flag: String,
+        /// The process that has it, if that is known.
+        holder: Option<String>,
         /// The address.
         address: SocketAddr,
         /// What the system said.
@@ -23,7 +27,7 @@ pub enum NodeError {
         source: io::Error,
     },
     /// The data directory is in use, damaged, or cannot be read or written.
-    #[error("cannot open the data directory")]
+    #[error("{}", unopened(.0))]
     Disk(#[from] DiskError),
     /// What the disk held does not make a member.
     #[error("cannot go on from what the data directory holds")]
@@ -252,4 +256,30 @@ pub enum BootstrapError {
         "--initial-advertise-peer-urls: needed with --discovery, unless --listen-peer is a single address"
     )]
     DiscoveryAddress,
+}
+
+impl NodeError {
+    /// The same with the flags that etcd has for addresses.
+    #[must_use]
+    pub fn with_flags_of_etcd(mut self) -> NodeError {
+        if let NodeError::Listen { flag, .. } = &mut self {
+            flag.push_str("-urls");
+        }
+        self
+    }
+}
+
+fn held(holder: Option<&str>) -> String {
+    holder.map_or_else(String::new, |holder| format!(": {holder} has it"))
+}
+
+/// What is said of a data directory before the reason. What is damaged stays so: others, or a backup, have what it held.
+fn unopened(error: &DiskError) -> &'static str {
+    if matches!(error, DiskError::InUse { .. }) {
+        "--data-dir"
+    } else if matches!(error, DiskError::Corrupt { .. }) {
+        "the data directory cannot be used: remove this member and add it anew, or restore a backup"
+    } else {
+        "cannot open the data directory"
+    }
 }

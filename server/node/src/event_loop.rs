@@ -1,10 +1,18 @@
 //! The thread that owns the replica: takes requests in batches, lets the replica decide, carries out its effects.
 //!
-//! The thread writes to the log itself. While it waits for the disk the next batch gathers in the channel, so one sync
-//! covers all that came meanwhile, and a write costs two wake-ups (this thread and the waiting connection) instead
-//! of the four that a separate disk thread would need. Nothing else waits for this thread: plain reads use the
-//! published view. What came during a write is taken before the replica is told of its end, so that one flush makes
-//! both the answers to the last batch and the write of the next; the answers go out before that write begins.
+//! ```text
+//!   connections ──► channel ──► batch ──► replica ──► effects: write the log, flush, then answer
+//!                                 ▲                                    │
+//!                                 └── what came during the flush ◄─────┘
+//! ```
+//!
+//! The thread writes to the log itself. While it waits for the disk the next batch gathers in the channel, so one flush covers all
+//! that came meanwhile, and a write costs two wake-ups: this thread and the waiting connection. A separate thread for the disk would
+//! need four.
+//!
+//! What came during a write is taken before the replica is told of its end, so that one flush makes both the answers to the last batch
+//! and the write of the next; the answers go out before that write begins. Plain reads do not come here: they use the last published
+//! view.
 
 mod members;
 
@@ -20,10 +28,11 @@ use crate::peers::{Cluster, Peers, Timeouts};
 use crate::pending_writes::PendingWrites;
 use crate::requests::{Published, Request, Shared, StateSnapshot, stage, value_bytes};
 use crate::tls::Tls;
-use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId};
+use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
 use berth_store::Command;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
 use std::time::Duration;
@@ -50,6 +59,8 @@ pub(crate) struct Setup {
     pub(crate) tls: Option<Arc<Tls>>,
     /// Where connections to other members run.
     pub(crate) runtime: tokio::runtime::Handle,
+    /// Votes are given so that their number is odd, while this says so.
+    pub(crate) odd_voters: Option<Arc<AtomicBool>>,
 }
 
 /// A running event loop.
@@ -105,10 +116,16 @@ struct EventLoop {
     tended: u64,
     /// The member that was last asked to be given a vote.
     promoted: u64,
+    /// Votes are given so that their number is odd, while this says so.
+    odd_voters: Option<Arc<AtomicBool>>,
     /// Whether the log can grow.
     room: FreeSpace,
     /// When this member last asked another one to lead because its own log cannot grow.
     made_way: Millis,
+    /// Whom it asked then.
+    asked_to_lead: u64,
+    /// It leads on without room, since nobody has any.
+    stays: bool,
 }
 
 /// What a batch holds so far.
@@ -124,6 +141,7 @@ impl EventLoop {
             disk,
             origin,
             known_peers,
+            claim_note,
             recovered,
         } = Disk::open(&setup.data_dir, &setup.new_member)?;
         let tick_ms = setup.limits.tick_ms;
@@ -135,6 +153,7 @@ impl EventLoop {
         let published = Published {
             view: replica.view(),
             status: replica.status(),
+            level: replica.level(),
             times: ClockOffsets::new(replica.store().cluster_ms(), clock.now()),
         };
         let shared = Arc::new(Shared::new(published, setup.clients));
@@ -145,8 +164,16 @@ impl EventLoop {
             change: Duration::from_millis(request_timeout),
             election_ms,
         };
-        let cluster = Cluster::new(origin, setup.own, known_peers, sender.clone(), clock, time);
-        let cluster = Arc::new(cluster.with_tls(setup.tls));
+        let cluster = Cluster::new(
+            origin,
+            setup.own,
+            known_peers,
+            claim_note,
+            sender.clone(),
+            clock,
+            time,
+        );
+        let cluster = Arc::new(cluster.with_tls(setup.tls).with_moves(setup.odd_voters.is_some()));
         let mut peers = Peers::new(Arc::clone(&cluster), setup.runtime);
         peers.follow(replica.roster());
         let effects = Effects::new(disk, Arc::clone(&shared), sender.clone(), peers);
@@ -166,8 +193,11 @@ impl EventLoop {
             led: false,
             tended: 0,
             promoted: 0,
+            odd_voters: setup.odd_voters,
             room,
             made_way: 0,
+            asked_to_lead: 0,
+            stays: false,
         };
         if event_loop.replica.status().alone {
             event_loop.bootstrap()?;
@@ -289,7 +319,15 @@ impl EventLoop {
         let now = self.clock.now();
         if let Input::Message(message) = input {
             if message.get_msg_type() == MessageType::MsgPropose {
-                self.forwarded_writes.add(message, now);
+                if self.room.takes_upkeep() || self.replica.status().role != Role::Leader {
+                    self.forwarded_writes.add(message, now);
+                } else {
+                    // What is left of the log is for what this member has promised to carry out.
+                    tracing::debug!(
+                        from = message.from,
+                        "a forwarded write was dropped: the disk is full"
+                    );
+                }
             } else {
                 self.replica.queue(Input::Message(message), now);
             }
@@ -362,7 +400,11 @@ impl EventLoop {
             // Ticks that were missed during a long write stay missed: they would only hurry elections.
             self.next_tick = now + self.tick_ms;
             self.replica.queue(Input::Tick, now);
-            self.effects.tick(now);
+            self.watch_room(now);
+            self.effects.tick(self.replica.held_time(), now);
+            if !self.effects.peers.cluster().serves_clients() {
+                self.effects.hub.cut();
+            }
             self.tend(now);
         }
         if self.led {

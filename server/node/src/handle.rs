@@ -5,7 +5,7 @@ mod changes;
 use crate::clock::Clock;
 use crate::disk::{DiskFigures, FreeSpace, Identity};
 use crate::metrics::Metrics;
-use crate::peers::Cluster;
+use crate::peers::{Cluster, LogRoom};
 use crate::requests::{Published, Request, Shared, StateSnapshot, WatchRequest, WatchResponse};
 use berth_replica::{Reply, ReplyError};
 use berth_store::{Command, Kind};
@@ -23,6 +23,8 @@ const MAX_BODY_BYTES: usize = 64 << 20;
 /// Why a request was turned away before the event loop saw it: certainly without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
+    /// What this member has is old: it was restored from a backup, and another cluster misses it.
+    OldData,
     /// The disk has no room for more entries.
     DiskFull,
     /// Too many requests, or too many bytes of them, wait already.
@@ -88,6 +90,15 @@ impl Handle {
         self.room.is_left()
     }
 
+    /// Whether clients are served from what this member has.
+    pub(crate) fn admit(&self) -> Result<(), Refusal> {
+        if self.cluster.serves_clients() {
+            Ok(())
+        } else {
+            Err(Refusal::OldData)
+        }
+    }
+
     /// Accounts for a body before it is read.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Reserved, Refusal> {
         let reserved = Reserved {
@@ -100,18 +111,37 @@ impl Handle {
         Ok(reserved)
     }
 
-    /// Whether a write can be taken: a member without room for more still passes them on to a leader that has some.
-    fn takes_writes(&self) -> bool {
+    /// Whether a write can be taken. A member without room for more still passes them on to a leader that has some. Where the
+    /// leader has none either, those are taken that keep alive what is there, for as long as they fit.
+    fn takes(&self, kind: &Kind) -> bool {
         if self.room.is_left() {
             return true;
         }
-        let status = &self.shared.published.load().status;
-        self.cluster.is_several() && status.leader != status.id
+        let published = self.shared.published.load();
+        let status = &published.status;
+        let room = if self.cluster.is_several() && status.leader != status.id {
+            self.cluster.room_of(status.leader)
+        } else if self.room.takes_upkeep() {
+            LogRoom::Upkeep
+        } else {
+            LogRoom::Nothing
+        };
+        match room {
+            LogRoom::Left | LogRoom::Unknown => true,
+            LogRoom::Upkeep => published.view.is_upkeep(kind),
+            LogRoom::Nothing => false,
+        }
+    }
+
+    /// A member that may end at this command, since its version may not know it. It is not to be proposed then.
+    pub(crate) fn member_without(&self, kind: &Kind) -> Option<String> {
+        let proved = self.shared.published.load().level;
+        self.cluster.without_level(kind.level(), proved)
     }
 
     /// Carries out a write.
     pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, Refusal> {
-        let sent = if self.takes_writes() {
+        let sent = if self.takes(&kind) {
             let (answer, reply) = oneshot::channel();
             let command = Command::from(kind);
             self.send(Request::Propose { command, answer }).map(|()| reply)

@@ -1,5 +1,6 @@
 //! The channels between the replica's watches and the connections that wait for their events.
 
+use crate::handle::MAX_REQUESTS;
 use crate::requests::{RenderedEvent, Shared, WatchNotice, WatchReceiver, WatchRequest, WatchResponse};
 use berth_replica::Input;
 use berth_store::{Event, HISTORY_EVENTS, WatchId};
@@ -8,9 +9,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot};
 
-/// Events that wait for a slow reader of a stream (etcd has 100). One more ends its stream: the reader comes back with
-/// the index of the last event it saw.
-const STREAM_BUFFER: usize = 128;
+/// Events that wait for a slow reader of a stream (etcd has 100): as many as may come at once, from all requests that waited for the
+/// event loop. One more ends its stream: the reader comes back with the index of the last event it saw.
+const STREAM_BUFFER: usize = MAX_REQUESTS;
 
 /// While as much waits for slow readers as may, a stream for which so many events wait ends. One that is read is rarely so
 /// far behind.
@@ -119,6 +120,11 @@ impl Hub {
         let previous_receivers = before
             .as_ref()
             .map_or(0, |rendered| rendered.receivers.load(Ordering::Relaxed));
+        let lags = watcher.events.max_capacity() - watcher.events.capacity() >= LAGS;
+        if let Some(before) = before.as_ref().filter(|_| lags) {
+            // What waits for this reader counts, also where no other has asked for its text.
+            drop(before.text());
+        }
         let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, &event));
         let rendered = same.unwrap_or_else(|| {
             Arc::new(RenderedEvent {
@@ -132,9 +138,12 @@ impl Hub {
         });
         rendered.receivers.fetch_add(1, Ordering::Relaxed);
         self.rendered = Some(Arc::clone(&rendered));
-        let lags = watcher.events.max_capacity() - watcher.events.capacity() >= LAGS;
-        let delivered = !(lags && self.shared.waiting.is_full())
-            && watcher.events.try_send(WatchNotice { rendered, last }).is_ok();
+        let is_full = lags && self.shared.waiting.is_full();
+        let delivered = !is_full && watcher.events.try_send(WatchNotice { rendered, last }).is_ok();
+        if is_full {
+            // Its reader keeps all that it has not taken until its connection is cut.
+            self.shared.waiting.make_room();
+        }
         if !delivered {
             tracing::debug!(watch = id.0, "slow watcher closed");
             self.shared.closed().push(id);
@@ -159,6 +168,11 @@ impl Hub {
     /// Ends all watches and opens no more.
     pub(crate) fn end(&mut self) {
         self.ended = true;
+        self.cut();
+    }
+
+    /// Ends all watches; others may be opened.
+    pub(crate) fn cut(&mut self) {
         self.open.clear();
         self.count();
     }

@@ -8,6 +8,7 @@
 mod address_limit;
 mod backup;
 mod bootstrap;
+mod clients;
 mod clock;
 mod config;
 mod disk;
@@ -16,6 +17,7 @@ mod error;
 mod event_loop;
 mod forwarded_writes;
 mod handle;
+mod holder;
 mod http;
 mod hub;
 mod json;
@@ -27,6 +29,7 @@ mod metrics;
 #[path = "../../../tests/fuzz/mutate.rs"]
 mod mutate;
 mod node;
+mod pages;
 mod peers;
 mod pending_writes;
 mod proxy;
@@ -35,12 +38,14 @@ mod requests;
 mod send_cost;
 mod tls;
 mod tls_setup;
+mod v2;
 mod version;
 mod waiting;
 
 pub use backup::{BackupCheck, BackupError, BackupHead, Restore, RestoreError, Restored, restore};
 pub use config::{
-    ClientLimits, InitialCluster, InitialMember, LogLevel, NodeConfig, SetLogLevel, SrvDiscovery,
+    ClientLimits, HostPage, HostPages, HostsSettings, InitialCluster, InitialMember, LogLevel, NodeConfig,
+    SetLogLevel, SrvDiscovery,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};

@@ -1,6 +1,7 @@
 //! Listening on the addresses that were asked for.
 
 use crate::error::NodeError;
+use crate::holder;
 use std::io;
 use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpSocket};
@@ -9,8 +10,12 @@ use tokio::net::{TcpListener, TcpSocket};
 const BACKLOG: u32 = 4_096;
 
 /// Listens on all addresses. `localhost` may mean an IPv6 address that this machine does not have: another one suffices.
-/// The first ones are served without TLS, the others over it.
-pub(crate) fn listen(plain: &[SocketAddr], secure: &[SocketAddr]) -> Result<Vec<BoundListener>, NodeError> {
+/// The first ones are served without TLS, the others over it. `flag` names them to people.
+pub(crate) fn listen(
+    flag: &str,
+    plain: &[SocketAddr],
+    secure: &[SocketAddr],
+) -> Result<Vec<BoundListener>, NodeError> {
     let addresses = [plain, secure].concat();
     let mut listeners = Vec::with_capacity(addresses.len());
     let mut missing = None;
@@ -31,15 +36,25 @@ pub(crate) fn listen(plain: &[SocketAddr], secure: &[SocketAddr]) -> Result<Vec<
             }),
             Err(source) if addresses.len() > 1 && is_absent(address, &source) => {
                 tracing::warn!(%address, error = %source, "not listening: this machine has no such address");
-                missing = Some(NodeError::Listen { address, source });
+                missing = Some(refused(flag, address, source));
             }
-            Err(source) => return Err(NodeError::Listen { address, source }),
+            Err(source) => return Err(refused(flag, address, source)),
         }
     }
     if listeners.is_empty() {
         return Err(missing.unwrap_or(NodeError::NoAddress));
     }
     Ok(listeners)
+}
+
+fn refused(flag: &str, address: SocketAddr, source: io::Error) -> NodeError {
+    let is_taken = source.kind() == io::ErrorKind::AddrInUse;
+    NodeError::Listen {
+        flag: flag.to_owned(),
+        holder: is_taken.then(|| holder::of_address(address)).flatten(),
+        address,
+        source,
+    }
 }
 
 /// An address that is listened on.

@@ -1,16 +1,18 @@
 //! Starting and ending a node.
 
 use crate::bootstrap;
+use crate::clients::{self, Serving};
 use crate::clock::Clock;
 use crate::config::NodeConfig;
+use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::event_loop::{self, Setup, Started};
 use crate::handle::Handle;
-use crate::http::{self, App, Serving};
 use crate::listen::{BoundListener, listen};
 use crate::peers::{self, PeerServing};
 use crate::requests::stage;
 use crate::tls_setup;
+use crate::v2::App;
 use berth_replica::Input;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -56,23 +58,28 @@ impl Node {
         }
         bootstrap::discover(&mut config).await?;
         let new_member = bootstrap::begin(&config, loaded.peers.as_ref()).await?;
-        let listeners = listen(&config.client_listen, &config.tls.client_listen)?;
+        let listeners = listen(
+            "--listen-client",
+            &config.client_listen,
+            &config.tls.client_listen,
+        )?;
         let figure_listeners = match config.metrics_listen.as_slice() {
             [] => None,
             listed => {
                 let of = |secure| listed.iter().filter(move |(_, over_tls)| *over_tls == secure);
                 let [plain, secure] =
                     [false, true].map(|kind| of(kind).map(|(at, _)| *at).collect::<Vec<_>>());
-                Some(listen(&plain, &secure)?)
+                Some(listen("--listen-metrics", &plain, &secure)?)
             }
         };
         let peer_listeners = match config.peer_listen.as_slice() {
             [] => Vec::new(),
-            addresses => listen(addresses, &[])?,
+            addresses => listen("--listen-peer", addresses, &[])?,
         };
         let client_addrs = listeners.iter().filter_map(BoundListener::address).collect();
         let client_urls: Vec<String> = listeners.iter().filter_map(BoundListener::url).collect();
         let peer_addr = peer_listeners.iter().find_map(BoundListener::address);
+        let has_past = Disk::holds_member(&config.data_dir);
         let Started { handle, ended } = event_loop::start(Setup {
             data_dir: config.data_dir.clone(),
             limits: bootstrap::limits(&config),
@@ -82,15 +89,19 @@ impl Node {
             own: bootstrap::own_member(&config, &client_urls, peer_addr),
             tls: loaded.peers.clone(),
             runtime: tokio::runtime::Handle::current(),
+            odd_voters: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.odd_voters)),
         })
         .await?;
         let app = Arc::new(App::new(handle.clone(), &config));
-        let figures =
-            figure_listeners.map(|listeners| http::serve_figures(listeners, loaded.clients.as_ref(), &app));
-        let clients = http::serve_clients(listeners, loaded.clients.as_ref(), app);
+        let figures = figure_listeners
+            .map(|listeners| clients::serve_figures(listeners, loaded.clients.as_ref(), &app));
         let peer_tls = loaded.peers.filter(|_| config.tls.peer_listen);
         let peers = (!peer_listeners.is_empty())
             .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster)));
+        if has_past {
+            handle.cluster.look_around(config.initial_cluster.as_ref()).await;
+        }
+        let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
         Ok(Node {
             handle,
             ended: Some(ended),
@@ -170,7 +181,7 @@ impl Node {
             }
         };
         if tokio::time::timeout(HAND_OVER_TIME, over).await.is_err() {
-            tracing::warn!("nobody took over the leadership");
+            tracing::warn!("no member took over the leadership");
         }
     }
 }

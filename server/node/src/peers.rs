@@ -5,6 +5,7 @@
 
 pub(crate) mod call;
 mod callers;
+mod claim;
 mod frame;
 #[cfg(test)]
 mod fuzz;
@@ -14,6 +15,7 @@ mod inquiry;
 mod link;
 mod listener;
 mod outbox;
+mod room;
 mod sender;
 mod snapshot;
 mod stats;
@@ -25,19 +27,22 @@ pub(crate) use inbox::Inbox;
 pub(crate) use inquiry::{ClusterInfo, MemberInfo, ask};
 pub(crate) use link::Link;
 pub(crate) use listener::{PeerServing, serve};
+pub(crate) use room::LogRoom;
 pub(crate) use stats::Figures;
 
 use crate::clock::Clock;
-use crate::disk::{Identity, KnownPeers, MemberOrigin};
+use crate::disk::{ClaimNote, Identity, KnownPeers, MemberOrigin};
 use crate::requests::Request;
 use crate::tls::Tls;
 use arc_swap::ArcSwap;
 use berth_replica::{Input, Member, Message, MessageType, Roster};
 use callers::Callers;
-use frame::{Hello, MemberAttributes, Reason, Stream, TRANSACTIONS, VERSIONS};
+use claim::Claim;
+use frame::{Hello, MemberAttributes, Reason, Stream, VERSIONS};
 use outbox::Outbox;
+use room::SharedRoom;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -83,6 +88,8 @@ pub(crate) struct Cluster {
     pub(crate) timeouts: Timeouts,
     /// For members whose URLs are https.
     tls: Option<Arc<Tls>>,
+    /// Members say where they are reached, and may say something else later. Else it is what the cluster was formed or changed with.
+    members_move: bool,
     /// This member as its flags describe it.
     own: Member,
     roster: ArcSwap<Roster>,
@@ -98,8 +105,13 @@ pub(crate) struct Cluster {
     links: ArcSwap<BTreeMap<u64, Arc<Link>>>,
     snapshots: Semaphore,
     pub(crate) clock: Clock,
+    /// What this member tells the others of its log.
+    pub(crate) room: SharedRoom,
+    /// There is a leader.
+    led: AtomicBool,
     /// When the leader of now became it, on the clock.
     led_since: AtomicU64,
+    claim: Claim,
     appends_sent: AtomicU64,
     appends_received: AtomicU64,
 }
@@ -109,6 +121,7 @@ impl Cluster {
         origin: MemberOrigin,
         own: Member,
         known_peers: KnownPeers,
+        claim_note: ClaimNote,
         wake: SyncSender<Request>,
         clock: Clock,
         timeouts: Timeouts,
@@ -124,6 +137,7 @@ impl Cluster {
             token: origin.token,
             timeouts,
             tls: None,
+            members_move: false,
             roster: ArcSwap::default(),
             leavers: Mutex::default(),
             calls: Semaphore::new(call::MAX_CALLS),
@@ -134,7 +148,10 @@ impl Cluster {
             links: ArcSwap::default(),
             snapshots: Semaphore::new(MAX_SNAPSHOTS),
             clock,
+            room: SharedRoom::default(),
+            led: AtomicBool::new(false),
             led_since: AtomicU64::new(0),
+            claim: Claim::new(claim_note),
             appends_sent: AtomicU64::new(0),
             appends_received: AtomicU64::new(0),
         }
@@ -143,6 +160,11 @@ impl Cluster {
     /// The same, with what it takes to call members whose URLs are https.
     pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Cluster {
         Cluster { tls, ..self }
+    }
+
+    /// The same, where members may get other addresses.
+    pub(crate) fn with_moves(self, members_move: bool) -> Cluster {
+        Cluster { members_move, ..self }
     }
 
     /// The members, by id, as well as they are known here.
@@ -193,6 +215,7 @@ impl Cluster {
             cluster: self.identity.cluster,
             token: self.token.clone(),
             members: known.collect(),
+            led: self.led.load(Ordering::Relaxed),
         }
     }
 
@@ -211,10 +234,12 @@ impl Cluster {
         let roster = self.roster.load();
         let bare = Member::bare(id);
         let mut urls = self.completed(roster.members.get(&id).unwrap_or(&bare)).peer_urls;
-        if urls.is_empty()
-            && let Some(heard) = locked(&self.heard).get(&id)
+        if let Some(heard) = locked(&self.heard).get(&id)
+            && (urls.is_empty() || self.members_move)
         {
-            urls.clone_from(&heard.member.peer_urls);
+            let said = &heard.member.peer_urls;
+            urls.retain(|url| !said.contains(url));
+            urls.splice(..0, said.iter().cloned());
         }
         urls
     }
@@ -258,18 +283,25 @@ impl Cluster {
                 if wanted.peer_urls.is_empty() {
                     wanted.peer_urls.clone_from(&said.peer_urls);
                 }
+            } else if self.members_move && !said.peer_urls.is_empty() {
+                // An address that was another member's is free when that one has said where it is now.
+                let others = roster.members.values().filter(|other| other.id != said.id);
+                let mut taken = others.flat_map(|other| &other.peer_urls);
+                if !taken.any(|url| said.peer_urls.contains(url)) {
+                    wanted.peer_urls.clone_from(&said.peer_urls);
+                }
             }
             (wanted != *known).then_some(wanted)
         })
     }
 
-    /// A member that is not known to understand transactions: one of an early version, or one that was not met since this
-    /// member started.
-    pub(crate) fn without_transactions(&self) -> Option<String> {
+    /// A member that may not know commands of this level: one of an earlier version, or one that was not met since this member
+    /// started, unless the log has proved that all know them.
+    pub(crate) fn without_level(&self, level: u16, proved: u16) -> Option<String> {
         let heard = locked(&self.heard);
         let knows = |id| {
-            let met = heard.get(&id);
-            id == self.identity.member || met.is_some_and(|met| met.version >= TRANSACTIONS)
+            let version = heard.get(&id).map_or(proved, |met| met.version);
+            id == self.identity.member || version >= level
         };
         let mut members = self.members().into_iter();
         let member = members.find(|member| !knows(member.id))?;
@@ -285,14 +317,24 @@ impl Cluster {
         self.founders.len() > 1 || self.roster.load().members.len() > 1
     }
 
-    /// The leader is another now.
-    pub(crate) fn led(&self) {
+    /// The leader is another now, or there is none.
+    pub(crate) fn led(&self, is_led: bool) {
+        self.led.store(is_led, Ordering::Relaxed);
         self.led_since.store(self.clock.now(), Ordering::Relaxed);
+        if is_led {
+            self.end_claim();
+        }
     }
 
     /// When the leader of now became it, on the clock.
     pub(crate) fn led_since(&self) -> u64 {
         self.led_since.load(Ordering::Relaxed)
+    }
+
+    /// What another member told last of its log.
+    pub(crate) fn room_of(&self, id: u64) -> LogRoom {
+        let links = self.links.load();
+        links.get(&id).map_or(LogRoom::Unknown, |link| link.room.get())
     }
 
     /// The connections to the other members.
@@ -316,6 +358,7 @@ impl Cluster {
             birth: self.birth,
             stream,
             about: MemberAttributes::of(&self.own),
+            led: self.led.load(Ordering::Relaxed),
         }
     }
 
@@ -355,6 +398,9 @@ impl Cluster {
     fn judge(&self, hello: Hello) -> Result<u16, Reason> {
         let version = hello.common_version().ok_or(Reason::Version)?;
         if hello.cluster != self.identity.cluster {
+            if hello.led {
+                self.note_call(&hello);
+            }
             return Err(Reason::Cluster);
         }
         if hello.to != self.identity.member || hello.from == hello.to || hello.from == 0 {

@@ -106,7 +106,7 @@ impl Proxy {
             None => None,
         };
         let members = Arc::new(Members::new(&config).await?);
-        let listeners = listen(&config.listen, &config.listen_tls)?;
+        let listeners = listen("--listen-client", &config.listen, &config.listen_tls)?;
         let addrs = listeners.iter().filter_map(BoundListener::address).collect();
         let gateway = Arc::new(Gateway::new(Arc::clone(&members), &config));
         let (draining, watched) = watch::channel(false);

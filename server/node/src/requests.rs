@@ -93,6 +93,8 @@ pub(crate) enum WatchResponse {
 pub(crate) struct Published {
     pub(crate) view: View,
     pub(crate) status: Status,
+    /// See [`berth_replica::Replica::level`].
+    pub(crate) level: u16,
     pub(crate) times: ClockOffsets,
 }
 

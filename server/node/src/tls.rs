@@ -56,6 +56,8 @@ pub struct TlsSettings {
     pub self_made: bool,
     /// Members may call from addresses that their certificates do not name.
     pub any_address: bool,
+    /// The name for which the certificates of members that are called have to be; `None`: the host of their URL.
+    pub name_of_members: Option<String>,
     /// The versions and suites that are spoken.
     pub protocol: TlsProtocol,
 }

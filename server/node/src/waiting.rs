@@ -85,15 +85,22 @@ impl Backlog {
     pub(crate) fn event(self: &Arc<Self>, bytes: usize) -> EventShare {
         let mut account = self.account();
         account.bytes += bytes;
-        if account.bytes > self.most
-            && let Some((_, (oldest, _))) = account.answers.pop_first()
-        {
-            account.bytes -= oldest;
-        }
+        let is_over = account.bytes > self.most;
         drop(account);
+        if is_over {
+            self.make_room();
+        }
         EventShare {
             waiting: Arc::clone(self),
             bytes,
+        }
+    }
+
+    /// Cuts the connection that has waited for the longest time.
+    pub(crate) fn make_room(&self) {
+        let mut account = self.account();
+        if let Some((_, (oldest, _))) = account.answers.pop_first() {
+            account.bytes -= oldest;
         }
     }
 

@@ -102,6 +102,10 @@ pub struct SnapshotMetadata {
     /// That entry's term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
+    /// Berth's own: the level of the commands that all members know, as the log proved it up to that place. Members of earlier
+    /// versions skip it.
+    #[prost(uint32, tag = "100")]
+    pub level: u32,
 }
 
 /// The state machine at one place of the log.

@@ -162,6 +162,9 @@ pub struct SnapshotMark {
     pub voters: Vec<u64>,
     /// The whole membership at that index. Empty in the marks of earlier versions: then the voters are all there is.
     pub roster: Roster,
+    /// The highest [`berth_store::Kind::level`] that was committed up to that index: all members know it. 0 in the marks of
+    /// earlier versions.
+    pub level: u16,
 }
 
 impl SnapshotMark {

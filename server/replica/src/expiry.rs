@@ -1,7 +1,7 @@
 //! Cluster time: the replicated counter that leases run on, and when to propose that it moves.
 //!
 //! A leader carries the replicated value on with its own monotonic clock. A new leader starts from the value it has
-//! applied, so a fail-over can lengthen a lease and nothing can shorten one.
+//! applied, so a fail-over can lengthen a lease and nothing can shorten one. While nobody can renew a lease, no time passes.
 
 use crate::input::Millis;
 
@@ -9,6 +9,8 @@ use crate::input::Millis;
 pub(crate) struct ClusterClock {
     /// While this member leads: cluster time at an instant of its own clock.
     anchor: Option<(u64, Millis)>,
+    /// Since then no time passes.
+    held: Option<Millis>,
     /// Index and term of a proposed expiry that is not applied yet.
     proposed: bool,
 }
@@ -16,11 +18,33 @@ pub(crate) struct ClusterClock {
 impl ClusterClock {
     /// This member does not lead (any more).
     pub(crate) fn stop(&mut self) {
-        *self = ClusterClock::default();
+        *self = ClusterClock {
+            held: self.held,
+            ..ClusterClock::default()
+        };
+    }
+
+    /// Lets no time pass from now on, or again some.
+    pub(crate) fn hold(&mut self, holds: bool, now: Millis) {
+        if holds {
+            self.held.get_or_insert(now);
+        } else if let Some(since) = self.held.take()
+            && let Some((_, anchored)) = &mut self.anchor
+        {
+            *anchored += now.saturating_sub(since);
+        }
+    }
+
+    /// Cluster time where it stands still, for a leader whose state says `replicated`.
+    pub(crate) fn held(&self, replicated: u64) -> Option<u64> {
+        let held = self.held?;
+        let anchored = self.anchor.map(|(base, since)| base + held.saturating_sub(since));
+        Some(anchored.map_or(replicated, |at| at.max(replicated)))
     }
 
     /// Cluster time now, for a leader whose state says `replicated`.
     pub(crate) fn now(&mut self, replicated: u64, now: Millis) -> u64 {
+        let now = self.held.unwrap_or(now);
         let (base, since) = *self.anchor.get_or_insert((replicated, now));
         let elapsed = base.saturating_add(now.saturating_sub(since));
         if elapsed < replicated {
@@ -33,7 +57,7 @@ impl ClusterClock {
 
     /// Whether to propose an expiry now: some key is due and no proposal for it is under way. It counts as proposed then.
     pub(crate) fn begin(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> Option<u64> {
-        let deadline = deadline?;
+        let deadline = deadline.filter(|_| self.held.is_none())?;
         let cluster = self.now(replicated, now);
         if self.proposed || deadline >= cluster {
             return None;
@@ -68,6 +92,27 @@ mod tests {
         clock.now(0, 0);
         clock.stop();
         assert_eq!(clock.now(10, 1_000_000), 10);
+    }
+
+    #[test]
+    fn a_hold_does_not_count_whoever_leads() {
+        let mut clock = ClusterClock::default();
+        assert_eq!(clock.now(5_000, 100), 5_000);
+        clock.hold(true, 1_100);
+        clock.hold(true, 1_200);
+        assert_eq!((clock.now(5_000, 9_000), clock.held(5_000)), (6_000, Some(6_000)));
+        assert_eq!(clock.begin(Some(10), 5_000, 9_000), None);
+        clock.hold(false, 10_000);
+        assert_eq!((clock.now(5_000, 10_100), clock.held(5_000)), (6_100, None));
+        // Another one led meanwhile.
+        clock.hold(true, 20_000);
+        clock.stop();
+        assert_eq!(
+            (clock.held(50_000), clock.now(50_000, 30_000)),
+            (Some(50_000), 50_000)
+        );
+        clock.hold(false, 40_000);
+        assert_eq!(clock.now(50_000, 40_007), 50_007);
     }
 
     #[test]

@@ -97,6 +97,12 @@ pub enum Input {
         /// The index of its mark.
         index: u64,
     },
+    /// Whether renewals of leases can be written here. While they cannot, as the disk is full, and this member leads, no cluster
+    /// time passes: what nobody can renew does not expire, and goes on with the life that it had left. They can, unless told.
+    Renewals {
+        /// Whether they can.
+        possible: bool,
+    },
     /// The outcome of an [`crate::Effect::SendSnapshot`]. It must be given for each of them, also when the connection is lost:
     /// nothing more is sent to that member before.
     SnapshotSent {

@@ -240,6 +240,7 @@ impl Storage for Log {
                     conf_state: Some(mark.membership().conf_state()),
                     index: mark.index,
                     term: mark.term,
+                    level: mark.level.into(),
                 }),
             }),
             Some(_) | None => {

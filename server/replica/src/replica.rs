@@ -1,4 +1,17 @@
-//! The replica: takes inputs, drives consensus, applies what is committed, and answers.
+//! One member of a cluster as a pure machine: inputs in, effects out, without a clock, a file, a thread or a lock.
+//!
+//! ```text
+//!   Propose, Message, Tick ──► raft ──► Persist { after: answers, messages } ──► the disk
+//!                                                                                 │
+//!   events, answers ◄── keyspace ◄── committed entries ◄── Persisted ◄────────────┘
+//! ```
+//!
+//! Whatever promises that something is on the disk travels inside the effect that writes it, so that a shell which obeys cannot send it
+//! too early. The order in which a shell carries out effects is all that it can get wrong, and the simulator checks that with disks that
+//! lose, tear and reorder.
+//!
+//! A request gets exactly one answer. What may have reached a leader is never proposed again: after a change of leaders the fate of such
+//! a write is unknown, and the client is told so.
 
 use crate::codec::MAX_ENTRY_BYTES;
 use crate::compaction::Snapshots;
@@ -35,6 +48,8 @@ pub struct Replica {
     pub(crate) consensus: Consensus,
     store: Store,
     pub(crate) applied: u64,
+    /// The highest level of the commands applied so far.
+    level: u16,
     pub(crate) now: Millis,
     /// Proposals of this batch.
     batch: Vec<Entry>,
@@ -67,12 +82,11 @@ impl Replica {
     pub fn new(config: ReplicaConfig, recovered: Recovered) -> Result<Replica, ReplicaError> {
         let (log, snapshot) = Log::recover(&config.voters, recovered)?;
         let consensus = Consensus::start(&config, log)?;
-        let (applied, store) = match snapshot {
-            Some((mark, store)) => (mark.index, store),
-            None => (0, Store::new()),
-        };
+        let (mark, store) = snapshot.unwrap_or_default();
+        let applied = mark.index;
         Ok(Replica {
             consensus,
+            level: mark.level.max(store.level()),
             store,
             applied,
             now: 0,
@@ -146,6 +160,9 @@ impl Replica {
             Input::SnapshotFailed { index } => {
                 self.snapshots.finish(index);
             }
+            Input::Renewals { possible } => {
+                self.clock.hold(!possible, self.now);
+            }
             Input::SnapshotSent { to, index, delivered } => {
                 self.consensus.report_snapshot(to, index, delivered);
             }
@@ -188,6 +205,18 @@ impl Replica {
     /// Who leads, and how far the log has come.
     pub fn status(&self) -> Status {
         self.consensus.status(self.applied)
+    }
+
+    /// Commands up to this [`berth_store::Kind::level`] are known to all members, those included that nobody can ask now: what
+    /// is applied so far proves it.
+    pub fn level(&self) -> u16 {
+        self.level
+    }
+
+    /// Cluster time in milliseconds, while this member leads and lets none pass.
+    pub fn held_time(&self) -> Option<u64> {
+        self.office?;
+        self.clock.held(self.store.cluster_ms())
     }
 
     /// The membership as applied so far; empty in a member that joins and has not heard of itself.
@@ -479,6 +508,7 @@ impl Replica {
             return Ok(());
         }
         let (origin, command) = entry::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
+        self.level = self.level.max(command.kind.level());
         let outcome = self.store.apply(&command);
         if let Ok(applied) = &outcome {
             self.watches.notify(applied, &mut self.effects);
@@ -512,6 +542,7 @@ impl Replica {
             return;
         }
         let seen = self.store.index();
+        self.level = self.level.max(mark.level).max(store.level());
         self.store = store;
         self.applied = mark.index;
         self.consensus.applied(mark.index);
@@ -561,6 +592,7 @@ impl Replica {
             term,
             voters: self.roster().voters.iter().copied().collect(),
             roster: self.roster().clone(),
+            level: self.level,
         };
         if due {
             let store = Box::new(self.store.clone());

@@ -335,6 +335,7 @@ mod tests {
                 conf_state,
                 index,
                 term: 3,
+                level: 2,
             });
             Some(Snapshot {
                 data: Vec::new(),

@@ -250,3 +250,27 @@ fn time_stands_still_with_the_clock_of_the_leader() {
     }
     assert_eq!(gone(&cluster), 3, "at each of the members");
 }
+
+/// As where the disk of the leader is full: nobody can renew a key, and none may go for that.
+#[test]
+fn nothing_expires_while_it_cannot_be_renewed() {
+    let mut cluster = Cluster::new(3, |id| id << 30);
+    let leader = cluster.await_leader();
+    cluster.put(leader, "/k", 5);
+    let gone = |cluster: &Cluster| {
+        let events = cluster.machines.values().map(|machine| &machine.events);
+        events.flatten().filter(|event| event.1 == "expire").count()
+    };
+    let ticks = |cluster: &mut Cluster, count| (0..count).for_each(|_| cluster.tick());
+    ticks(&mut cluster, 20);
+    cluster.step(leader, Input::Renewals { possible: false });
+    ticks(&mut cluster, 1_000);
+    assert_eq!((gone(&cluster), cluster.leader()), (0, Some(leader)));
+    assert!(cluster.machines[&leader].replica.held_time().is_some());
+    cluster.step(leader, Input::Renewals { possible: true });
+    // What was left of its life, and no more.
+    ticks(&mut cluster, 29);
+    assert_eq!(gone(&cluster), 0);
+    ticks(&mut cluster, 3);
+    assert_eq!(gone(&cluster), 3, "at each of the members");
+}

@@ -199,6 +199,7 @@ fn snapshot_at(voters: &[u64], index: u64, term: u64) -> Snapshot {
         conf_state,
         index,
         term,
+        level: 2,
     });
     Snapshot {
         data: Vec::new(),

@@ -4,15 +4,19 @@ use berth_replica::{
     Change, ChangeError, Effect, Input, Limits, Member, Persist, Recovered, Replica, ReplicaConfig,
     ReplyError, RequestId, Role, Roster, SnapshotMark,
 };
-use berth_store::{Key, Kind, Put, Store};
+use berth_store::{Key, Kind, Put, Store, Transaction};
 
 fn replica(id: u64, voters: &[u64], recovered: Recovered) -> Replica {
+    replica_with(id, voters, recovered, Limits::default())
+}
+
+fn replica_with(id: u64, voters: &[u64], recovered: Recovered, limits: Limits) -> Replica {
     let config = ReplicaConfig {
         id,
         voters: voters.to_vec(),
         incarnation: 7,
         seed: 1,
-        limits: Limits::default(),
+        limits,
     };
     Replica::new(config, recovered).expect("a sound start")
 }
@@ -153,6 +157,7 @@ fn the_membership_comes_back_with_the_snapshot_and_old_snapshots_have_their_vote
             term: 2,
             voters: vec![1, 2],
             roster,
+            ..SnapshotMark::default()
         };
         let recovered = Recovered {
             snapshot: Some((mark, Store::new())),
@@ -189,4 +194,44 @@ fn a_removed_member_answers_everybody_and_ends() {
     assert!(written && read, "{effects:?}");
     assert!(matches!(effects.last(), Some(Effect::Removed)));
     assert!(follower.step(Input::Tick, 0).is_empty());
+}
+
+/// What was written once proves that all members know it: after a restart too, and to a member that gets a snapshot only.
+#[test]
+fn the_level_of_commands_follows_what_is_committed_and_goes_with_snapshots() {
+    let limits = Limits {
+        snapshot_count: 3,
+        ..Limits::default()
+    };
+    let mut leader = replica_with(1, &[1], Recovered::default(), limits);
+    step(&mut leader, Input::Tick);
+    assert_eq!(leader.level(), 1);
+    let write = Kind::Set(Put::file(Key::parse("/a").expect("a key"), b"1".as_slice()));
+    let propose = |id, kind: Kind| Input::Propose {
+        id: RequestId(id),
+        command: kind.into(),
+    };
+    step(&mut leader, propose(1, write.clone()));
+    assert_eq!(leader.level(), 1);
+    let transaction = Kind::Transaction(Transaction {
+        writes: vec![write],
+        ..Transaction::default()
+    });
+    let (effects, _) = step(&mut leader, propose(2, transaction));
+    assert_eq!(leader.level(), 2);
+    let saved = effects.into_iter().find_map(|effect| {
+        if let Effect::TakeSnapshot { mark, store } = effect {
+            Some((mark, *store))
+        } else {
+            None
+        }
+    });
+    let (mark, store) = saved.expect("a snapshot");
+    assert_eq!(mark.level, 2);
+    assert_eq!(store.level(), 1, "the state does not tell");
+    let recovered = Recovered {
+        snapshot: Some((mark, store)),
+        ..Recovered::default()
+    };
+    assert_eq!(replica(1, &[1], recovered).level(), 2);
 }

@@ -248,6 +248,10 @@ impl Disk {
         Ok(())
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.files.0.borrow().full
+    }
+
     pub(crate) fn set_full(&mut self, full: bool) {
         self.files.0.borrow_mut().full = full;
     }

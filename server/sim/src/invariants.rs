@@ -4,7 +4,7 @@ use crate::membership_oracle::MembershipHistory;
 use crate::model::LogState;
 use crate::workload::{GROUP_LEASE, GROUP_MEMBERS, key, value_of};
 use berth_replica::{Change, Entry, Message, MessageType, Role, Roster, Status, membership_change};
-use berth_store::{Action, Command, Event, Kind, Store};
+use berth_store::{Action, Command, Event, FIRST_LEVEL, Kind, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -52,6 +52,8 @@ pub enum Invariant {
     Linearizable,
     /// A membership that the committed changes do not lead to, an id used again, or a member that goes on although it left.
     Membership,
+    /// A member takes other commands for known to all members than the committed entries prove.
+    Level,
     /// A member did not start from its disk.
     Recovery,
     /// A member gave up.
@@ -74,7 +76,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All that can break.
-    pub const ALL: [Invariant; 25] = [
+    pub const ALL: [Invariant; 26] = [
         Invariant::OneLeader,
         Invariant::OneVote,
         Invariant::Monotone,
@@ -92,6 +94,7 @@ impl Invariant {
         Invariant::LateExpiry,
         Invariant::Linearizable,
         Invariant::Membership,
+        Invariant::Level,
         Invariant::Recovery,
         Invariant::Fatal,
         Invariant::Compaction,
@@ -133,6 +136,7 @@ impl fmt::Display for Violation {
 #[derive(Debug)]
 pub(crate) struct Look<'a> {
     pub(crate) status: Status,
+    pub(crate) level: u16,
     pub(crate) digest: u64,
     /// Its log as far as it has been handed out to be written.
     pub(crate) log: &'a LogState,
@@ -150,6 +154,8 @@ struct Point {
     entry: u64,
     digest: u64,
     index: u64,
+    /// The highest level of a command so far.
+    level: u16,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -191,6 +197,8 @@ pub(crate) struct Oracle {
     seen: BTreeMap<u64, Seen>,
     points: Vec<Point>,
     reference: Store,
+    /// The highest level of a committed command.
+    level: u16,
     events: Vec<Arc<Event>>,
     /// Where each value was committed.
     values: BTreeMap<u64, u64>,
@@ -209,6 +217,7 @@ impl Oracle {
         Oracle {
             drift_ppm,
             history: MembershipHistory::new(founders),
+            level: FIRST_LEVEL,
             ..Oracle::default()
         }
     }
@@ -420,12 +429,14 @@ impl Oracle {
             entry: fingerprint(entry),
             digest: self.reference.digest(),
             index: self.reference.index(),
+            level: self.level,
         });
         Ok(())
     }
 
     fn apply(&mut self, entry: &Entry, command: &Command, now_us: u64) -> Checked {
         let at = entry.index;
+        self.level = self.level.max(command.kind.level());
         if let Some(value) = written_value(&command.kind) {
             let before = self.values.insert(value, at);
             require(before.is_none(), Invariant::AppliedOnce, || {
@@ -500,6 +511,14 @@ impl Oracle {
 
     fn state(&self, look: &Look<'_>) -> Checked {
         let applied = look.status.applied;
+        let level = self.point(applied).map_or(FIRST_LEVEL, |point| point.level);
+        require(look.level == level, Invariant::Level, || {
+            let member = look.status.id;
+            format!(
+                "member {member} has level {} at {applied}, expected {level}",
+                look.level
+            )
+        })?;
         let expected = match applied {
             0 => Store::new().digest(),
             _ => self.point(applied).map_or(0, |point| point.digest),

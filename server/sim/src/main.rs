@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use table::Coverage;
 
 const USAGE: &str = "usage: berth-sim (--seed S | --seeds A..B) [--members N] [--churn | --mix] [--no-groups] [--plant NAME] [--trace] \
-[--no-shrink] [--until EVENT] [--load-us T] [--only-faults A,B,...] [--quiet RATE] [--thin N] [--no-watches] [--no-ambush] [--no-endings] \
+[--no-shrink] [--until EVENT] [--load-us T] [--only-faults A,B,...] [--quiet RATE] [--thin N] [--no-watches] [--no-ambush] [--no-endings] [--no-holds] \
 [--threads N] [--keep-going] [--coverage] | --zoo [--plant NAME]";
 
 /// A planted bug is found within so many seeds.
@@ -107,6 +107,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--no-groups" => reduction.no_groups = true,
             "--no-ambush" => reduction.no_ambush = true,
             "--no-endings" => reduction.no_endings = true,
+            "--no-holds" => reduction.no_holds = true,
             "--zoo" => arguments.zoo = true,
             "--until" => reduction.until = Some(words.next()?.parse().ok()?),
             "--load-us" => reduction.load_us = Some(words.next()?.parse().ok()?),

@@ -66,6 +66,8 @@ pub(crate) struct Member {
     pub(crate) fuse: Option<u64>,
     /// It stops when the next write should be done.
     pub(crate) ends_in_write: bool,
+    /// It was told that renewals cannot be written.
+    pub(crate) holds_time: bool,
     /// How many times slower than usual its disk is.
     pub(crate) slowness: u64,
     /// Requests that this life took and has not answered.
@@ -98,6 +100,7 @@ impl Member {
             flush_due: false,
             fuse: None,
             ends_in_write: false,
+            holds_time: false,
             slowness: 1,
             taken: BTreeSet::new(),
             taken_under: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use crate::sim_fs::DiskError;
 use berth_replica::wal::{HEADER_BYTES, Position};
-use berth_replica::{Entry, HardState, Persist, Recovered, SnapshotMark, encode_entry};
+use berth_replica::{Entry, HardState, Persist, Recovered, Roster, SnapshotMark, encode_entry};
 use berth_store::Store;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -231,11 +231,9 @@ impl Model {
         self.synced = state;
     }
 
-    /// Planted: the membership of all snapshots is forgotten.
-    pub(crate) fn lose_roster(&mut self) {
-        for (mark, _) in self.snapshots.values_mut() {
-            *mark = without_roster(mark);
-        }
+    /// What the snapshots tell beside their states, for planted bugs.
+    pub(crate) fn marks(&mut self) -> impl Iterator<Item = &mut SnapshotMark> {
+        self.snapshots.values_mut().map(|(mark, _)| mark)
     }
 
     /// Gives up the log up to an index.
@@ -244,13 +242,10 @@ impl Model {
     }
 }
 
-/// A mark without its membership.
-pub(crate) fn without_roster(mark: &SnapshotMark) -> SnapshotMark {
-    SnapshotMark {
-        index: mark.index,
-        term: mark.term,
-        ..SnapshotMark::default()
-    }
+/// Planted: a snapshot forgets its membership.
+pub(crate) fn without_roster(mark: &mut SnapshotMark) {
+    mark.voters.clear();
+    mark.roster = Roster::default();
 }
 
 /// Whether this is what was found.

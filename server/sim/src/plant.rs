@@ -37,6 +37,8 @@ pub enum PlantedBug {
     IdReused,
     /// Snapshots are read without their membership.
     RosterLost,
+    /// Snapshots are read without the level of the commands that all members know.
+    LevelLost,
     /// The log is written and reported as durable without a sync.
     SyncForgotten,
     /// A sync that failed is taken for one that worked.
@@ -131,7 +133,7 @@ impl PlantedBug {
     ];
 
     /// Those for the checks that none of the others comes to.
-    pub const OF_CHECKS: [PlantedBug; 13] = [
+    pub const OF_CHECKS: [PlantedBug; 14] = [
         PlantedBug::RefusalTakenForVote,
         PlantedBug::VoteGivenTwice,
         PlantedBug::LogShownShort,
@@ -145,6 +147,7 @@ impl PlantedBug {
         PlantedBug::FrameShort,
         PlantedBug::DriverPanics,
         PlantedBug::LogKeptShort,
+        PlantedBug::LevelLost,
     ];
 
     /// All of them.
@@ -173,6 +176,7 @@ impl PlantedBug {
             (PlantedBug::MemberHidden, Invariant::Convergence),
             (PlantedBug::DriverPanics, Invariant::Panic),
             (PlantedBug::LogKeptShort, Invariant::Outrun),
+            (PlantedBug::LevelLost, Invariant::Level),
         ];
         let own = pairs.into_iter().find(|(plant, _)| *plant == self);
         own.map(|(_, invariant)| invariant)

@@ -23,6 +23,8 @@ pub struct Reduction {
     pub no_ambush: bool,
     /// Nobody hears that the process of another member is gone.
     pub no_endings: bool,
+    /// Time passes for keys also where a full disk takes no renewals.
+    pub no_holds: bool,
     /// The run ends after so many things that happened, without a verdict.
     pub until: Option<u64>,
 }
@@ -64,6 +66,9 @@ impl fmt::Display for Reduction {
         }
         if self.no_endings {
             write!(f, " --no-endings")?;
+        }
+        if self.no_holds {
+            write!(f, " --no-holds")?;
         }
         match self.until {
             Some(until) => write!(f, " --until {until}"),

@@ -2,6 +2,7 @@
 
 use crate::invariants::{Checked, Invariant, Violation};
 use crate::member::Clock;
+use crate::model::without_roster;
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::sim_fs::{CrashLeaves, DiskError};
@@ -62,6 +63,7 @@ impl World {
         member.log = member.disk.synced().clone();
         member.clock = Clock::draw(&mut self.clock_prng, self.faults.drift_ppm, self.now);
         member.replica = Some(replica);
+        member.holds_time = false;
         let period = member.clock.true_us(self.limits.tick_ms);
         let first = self.schedule_prng.below(period);
         self.schedule(first, at, SimEvent::Tick { life });
@@ -109,9 +111,10 @@ impl World {
             Some(PlantedBug::HardStateLost) => self.members[at].disk.lose_hard_state(),
             Some(PlantedBug::EntriesLost) => self.members[at].disk.lose_entries(3),
             Some(PlantedBug::RemovedRestarts) if self.oracle.has_ended(id) => {
-                self.members[at].disk.lose_roster()
+                self.members[at].disk.change_marks(without_roster)
             }
-            Some(PlantedBug::RosterLost) => self.members[at].disk.lose_roster(),
+            Some(PlantedBug::RosterLost) => self.members[at].disk.change_marks(without_roster),
+            Some(PlantedBug::LevelLost) => self.members[at].disk.change_marks(|mark| mark.level = 0),
             Some(PlantedBug::IdReused) if self.plant_prng.coin() => self.members[at].disk.wipe(),
             Some(_) | None => {}
         }

@@ -106,6 +106,7 @@ impl Shrinker {
         self.try_without(|reduction| reduction.no_groups = true);
         self.try_without(|reduction| reduction.no_ambush = true);
         self.try_without(|reduction| reduction.no_endings = true);
+        self.try_without(|reduction| reduction.no_holds = true);
     }
 
     /// Makes fewer requests.

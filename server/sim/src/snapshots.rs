@@ -89,11 +89,9 @@ impl SnapshotFiles {
         self.kept.borrow().keep_from()
     }
 
-    /// Planted: the snapshots tell no membership.
-    pub(crate) fn lose_roster(&mut self) {
-        for (mark, _) in self.states.get_mut().values_mut() {
-            *mark = crate::model::without_roster(mark);
-        }
+    /// What the snapshots tell beside their states, for planted bugs.
+    pub(crate) fn marks(&mut self) -> impl Iterator<Item = &mut SnapshotMark> {
+        self.states.get_mut().values_mut().map(|(mark, _)| mark)
     }
 }
 

@@ -407,6 +407,11 @@ impl World {
             self.members[at].clock.jump(3_600_000);
         }
         self.trace.note(self.now, "tick", &[self.members[at].id]);
+        let holds = self.members[at].disk.is_full() && !self.reduction.no_holds;
+        if std::mem::replace(&mut self.members[at].holds_time, holds) != holds {
+            self.count("time held or let go");
+            self.give(at, Input::Renewals { possible: !holds })?;
+        }
         self.give(at, Input::Tick)
     }
 
@@ -540,6 +545,7 @@ impl World {
         }
         let look = Look {
             status,
+            level: replica.level(),
             digest: replica.store().digest(),
             log: &members[at].log,
             durable_term: members[at].disk.synced().hard_state.term,

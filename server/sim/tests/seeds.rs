@@ -106,6 +106,7 @@ fn one_member() {
         "pauses",
         "slow disks",
         "full disks",
+        "time held or let go",
         "disk errors",
         "bits changed",
         "damage refused",
@@ -199,6 +200,7 @@ fn regressions() {
             no_groups: true,
             no_ambush: true,
             no_endings: true,
+            no_holds: true,
             ..Reduction::default()
         },
         ..options(seed, members, churn)
@@ -213,6 +215,7 @@ fn regressions() {
         reduction: Reduction {
             no_groups: true,
             no_endings: true,
+            no_holds: true,
             ..Reduction::default()
         },
         ..options(*seed, *members, true)

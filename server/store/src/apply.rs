@@ -1,7 +1,7 @@
 //! The state, and the one way to change it.
 
 use crate::auth::{Auth, AuthOutcome};
-use crate::command::{Command, Kind, Put};
+use crate::command::{Command, FIRST_LEVEL, Kind, Put, TRANSACTION_LEVEL};
 use crate::digest::mix;
 use crate::error::{StoreError, code};
 use crate::event::{Event, EventNode};
@@ -82,6 +82,16 @@ impl Store {
     /// When the next node is due, in milliseconds of cluster time; 0 if its lease is gone already.
     pub fn next_deadline(&self) -> Option<u64> {
         self.leases.due().map(|_| 0).or_else(|| self.deadlines.soonest())
+    }
+
+    /// The highest [`Kind::level`] among the commands that the state itself shows to have been carried out. Those that left no
+    /// trace may have been of a higher one.
+    pub fn level(&self) -> u16 {
+        if self.leases.is_empty() {
+            FIRST_LEVEL
+        } else {
+            TRANSACTION_LEVEL
+        }
     }
 
     /// Counters of writes.

@@ -11,6 +11,12 @@ pub(crate) use codec::{read_condition, read_write, write_condition, write_kind};
 /// The largest encoded command that is decoded. The HTTP side allows bodies far below this.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
 
+/// The level of the commands that members of all versions know; see [`Kind::level`].
+pub const FIRST_LEVEL: u16 = 1;
+
+/// The level that brought transactions, and keys that hang on a lease.
+pub(crate) const TRANSACTION_LEVEL: u16 = 2;
+
 /// One replicated step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
@@ -120,6 +126,17 @@ impl Put {
 }
 
 impl Kind {
+    /// The version of the protocol between members that brought this command. Members of earlier versions end at such an entry
+    /// of the log, so it is proposed only when all are known to speak that version. Once one is committed, that proves it.
+    pub fn level(&self) -> u16 {
+        let is_leased = self.put().is_some_and(|put| put.lease.is_some());
+        if is_leased || matches!(self, Kind::Transaction(_)) {
+            TRANSACTION_LEVEL
+        } else {
+            FIRST_LEVEL
+        }
+    }
+
     /// The one key that a client named; none for `Tick`, `Bump`, `Auth` and `Transaction`.
     pub fn key(&self) -> Option<&Key> {
         match self {

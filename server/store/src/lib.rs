@@ -32,7 +32,7 @@ pub use auth::{
     Permissions, ROOT, Role, User,
 };
 pub use codec::CodecError;
-pub use command::{Command, Condition, Kind, MAX_COMMAND_BYTES, Put};
+pub use command::{Command, Condition, FIRST_LEVEL, Kind, MAX_COMMAND_BYTES, Put};
 pub use error::{StoreError, code, message};
 pub use event::{Action, Event, EventNode, remaining_seconds};
 pub use history::HISTORY_EVENTS;

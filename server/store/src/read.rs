@@ -1,12 +1,16 @@
 //! Reading a state that stands still.
 
 use crate::auth::Auth;
+use crate::command::Kind;
 use crate::error::{StoreError, code};
 use crate::event::remaining_seconds;
 use crate::key::{Key, Value, below};
 use crate::lease::Leases;
 use crate::stats::Stats;
 use crate::tree::{Lookup, Node, Tree};
+
+/// The longest value of a write that counts as upkeep.
+const UPKEEP_VALUE_BYTES: usize = 4 << 10;
 
 /// The keyspace at one point of the log, for readers: cheap to clone, never changing.
 #[derive(Clone, Debug, Default)]
@@ -96,9 +100,23 @@ impl View {
         &self.auth
     }
 
-    /// Whether any key hangs on a lease, which a transaction did.
-    pub fn has_leases(&self) -> bool {
-        !self.leases.is_empty()
+    /// Whether a command does no more than keep alive, change a little or remove what is there and has a time to live, or removes
+    /// something else: what has to go on where there is hardly any room for the log.
+    pub fn is_upkeep(&self, kind: &Kind) -> bool {
+        match kind {
+            Kind::Delete { .. } | Kind::CompareAndDelete { .. } => true,
+            Kind::Transaction(transaction) => transaction.writes.iter().all(|kind| self.is_upkeep(kind)),
+            Kind::Set(put) | Kind::Update(put) | Kind::CompareAndSwap(put, _) => {
+                let lives = put.ttl.is_some() || put.lease.is_some();
+                let is_short = put.value.len() <= UPKEEP_VALUE_BYTES;
+                let there = self.tree.get(&put.key);
+                put.refresh
+                    || (lives
+                        && is_short
+                        && there.is_some_and(|node| self.leases.deadline_of(node).is_some()))
+            }
+            Kind::Create(_) | Kind::CreateInOrder(_) | Kind::Tick | Kind::Bump | Kind::Auth(_) => false,
+        }
     }
 
     /// How many nodes there are, hidden ones included.
@@ -113,6 +131,18 @@ impl View {
 
     /// A node; a directory with its visible children, and with `recursive` all below. Children are always sorted.
     pub fn get(&self, key: &Key, recursive: bool) -> Result<NodeView, StoreError> {
+        self.read(key, recursive, &mut { usize::MAX })
+    }
+
+    /// The same, but none if more than `most` nodes are below it: reading those takes its time.
+    pub fn get_short(&self, key: &Key, recursive: bool, most: usize) -> Result<Option<NodeView>, StoreError> {
+        let mut room = most.saturating_add(1);
+        let node = self.read(key, recursive, &mut room)?;
+        Ok((room > 0).then_some(node))
+    }
+
+    /// Reads until there is no room for another node.
+    fn read(&self, key: &Key, recursive: bool, room: &mut usize) -> Result<NodeView, StoreError> {
         let refuse = |code, end| Err(StoreError::new(code, key.prefix(end), self.index));
         match self.tree.locate(key) {
             Lookup::Root => Ok(NodeView {
@@ -122,10 +152,10 @@ impl View {
                 deadline: None,
                 modified: 0,
                 created: 0,
-                nodes: self.children(key, recursive),
+                nodes: self.children(key, recursive, room),
             }),
             Lookup::Found(node) if node.is_dir() => Ok(NodeView {
-                nodes: self.children(key, recursive),
+                nodes: self.children(key, recursive, room),
                 ..NodeView::new(key, &node, &self.leases)
             }),
             Lookup::Found(node) => Ok(NodeView::new(key, &node, &self.leases)),
@@ -135,7 +165,7 @@ impl View {
     }
 
     /// The recursion is as deep as the deepest key, which has a bound.
-    fn children(&self, parent: &Key, recursive: bool) -> Vec<NodeView> {
+    fn children(&self, parent: &Key, recursive: bool, room: &mut usize) -> Vec<NodeView> {
         let mut children = Vec::new();
         let (mut from, to) = below(parent.as_bytes());
         let start = from.len();
@@ -150,13 +180,104 @@ impl View {
                 if name.first() == Some(&b'_') {
                     continue;
                 }
+                if *room == 0 {
+                    return children;
+                }
+                *room -= 1;
                 let mut child = NodeView::new(key, node, &self.leases);
                 if recursive && child.dir {
-                    child.nodes = self.children(key, recursive);
+                    child.nodes = self.children(key, recursive, room);
                 }
                 children.push(child);
             }
             return children;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::UPKEEP_VALUE_BYTES;
+    use crate::{Condition, Key, Kind, Put, Requirement, Store, Transaction};
+
+    #[test]
+    fn a_short_read_is_whole_or_nothing() {
+        let key = |path: &str| Key::parse(path).expect("a key");
+        let mut store = Store::new();
+        for path in ["/a/1", "/a/2", "/a/b/3", "/a/_hidden", "/c"] {
+            store
+                .apply(&Kind::Set(Put::file(key(path), b"x".to_vec())).into())
+                .expect("a place");
+        }
+        let view = store.view();
+        for (path, recursive, nodes) in [("/a", true, 4), ("/a", false, 3), ("/", true, 6), ("/c", true, 0)] {
+            let whole = view.get(&key(path), recursive).expect("a node");
+            let short = |most| view.get_short(&key(path), recursive, most).expect("a node");
+            assert_eq!(short(nodes), Some(whole), "{path}");
+            if nodes > 0 {
+                assert_eq!(short(nodes - 1), None, "{path}");
+            }
+        }
+        assert!(view.get_short(&key("/d"), true, 0).is_err());
+    }
+
+    #[test]
+    fn upkeep_is_what_keeps_alive_or_removes() {
+        let key = |path: &str| Key::parse(path).expect("a key");
+        let file = |path, value: &[u8]| Put::file(key(path), value.to_vec());
+        let lease = Some(key("/lease"));
+        let hanging = |path| Put {
+            lease: lease.clone(),
+            ..file(path, b"1")
+        };
+        let mut store = Store::new();
+        let both = vec![
+            Kind::Set(file("/lease", b"1").with_ttl(9)),
+            Kind::Set(hanging("/on")),
+        ];
+        let transaction = |writes| {
+            Kind::Transaction(Transaction {
+                writes,
+                conditions: vec![Requirement {
+                    key: key("/"),
+                    exists: None,
+                    condition: Condition::default(),
+                }],
+            })
+        };
+        for kind in [transaction(both), Kind::Set(file("/for-ever", b"1"))] {
+            store.apply(&kind.into()).expect("it is taken");
+        }
+        let delete = Kind::Delete {
+            key: key("/for-ever"),
+            dir: false,
+            recursive: false,
+        };
+        let renewal = Kind::Set(file("/lease", b"2").with_ttl(9));
+        let fresh = Kind::Set(file("/new", b"1").with_ttl(9));
+        let refresh = Kind::Update(Put {
+            refresh: true,
+            ..file("/lease", b"").with_ttl(9)
+        });
+        let view = store.view();
+        for (kind, is_upkeep) in [
+            (refresh, true),
+            (renewal.clone(), true),
+            (delete.clone(), true),
+            (Kind::Set(hanging("/on")), true),
+            (Kind::Set(hanging("/new")), false),
+            (
+                Kind::Set(file("/lease", &[0; UPKEEP_VALUE_BYTES + 1]).with_ttl(9)),
+                false,
+            ),
+            (Kind::Set(file("/lease", b"1")), false),
+            (Kind::Set(file("/for-ever", b"2").with_ttl(9)), false),
+            (Kind::CreateInOrder(file("/lease", b"1").with_ttl(9)), false),
+            (transaction(vec![renewal.clone(), delete]), true),
+            (transaction(vec![renewal, fresh.clone()]), false),
+            (fresh, false),
+        ] {
+            assert_eq!(view.is_upkeep(&kind), is_upkeep, "{kind:?}");
         }
     }
 }

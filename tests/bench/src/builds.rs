@@ -1,17 +1,17 @@
-//! Builds of Dockerfiles, beside dockerd's classic builder: steps that were done before, and one that does nothing; then
-//! a project of many services.
+//! Builds of Dockerfiles by buildx, beside dockerd's BuildKit: steps that were done before, and one that does nothing; then a
+//! project of many services.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 use std::time::Instant;
 
-use anyhow::ensure;
-use berth_harness::{Berth, Dockerd, Engine, Scratch, busybox_rootfs, request_unix};
+use anyhow::{Context, ensure};
+use berth_harness::{Berth, Dockerd, Engine, Scratch, busybox_rootfs, peer_version, request_unix};
 use serde_json::Value;
 
+use crate::clients::Client;
 use crate::compose;
 use crate::containers::import;
-use crate::figures::{median, table};
+use crate::figures::{median, rounds, table};
 
 /// Measured rounds of each row, unless `BERTH_BENCH_ROUNDS` says otherwise.
 const ROUNDS: usize = 15;
@@ -21,83 +21,49 @@ const CACHED: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN echo one >
                       LABEL a=b\nEXPOSE 80\nUSER 1000\nCMD [\"true\"]\n";
 
 /// What is measured, each in milliseconds.
-const ROWS: [&str; 5] = [
-    "ten cached steps, by docker's client",
-    "`docker version`, the client's own time",
-    "ten cached steps, by the API alone",
+const ROWS: [&str; 4] = [
+    "ten cached steps, by docker's client with buildx",
+    "`docker buildx version`, the client's own time",
     "`RUN true`, without the time of a build of no step",
     "a container of `true`: create, start, wait, remove",
 ];
 
 struct Side {
     name: &'static str,
+    client: Client,
     socket: PathBuf,
-    /// Files of the build as an archive.
-    cached: Vec<u8>,
-    nothing: Vec<u8>,
-    run: Vec<u8>,
+    /// The folders of the builds.
+    cached: String,
+    nothing: String,
+    run: String,
 }
 
-/// A folder with a Dockerfile, and the same as an archive.
-fn folder(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<(PathBuf, Vec<u8>)> {
+/// A folder with a Dockerfile.
+fn folder(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<String> {
     let folder = scratch.join(name);
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join("Dockerfile"), dockerfile)?;
     for name in ["a", "b", "c"] {
         std::fs::write(folder.join(name), name.repeat(1000))?;
     }
-    let tar = Command::new("tar")
-        .arg("-C")
-        .arg(&folder)
-        .args(["-cf", "-", "."])
-        .output()?;
-    ensure!(
-        tar.status.success(),
-        "tar: {}",
-        String::from_utf8_lossy(&tar.stderr)
-    );
-    Ok((folder, tar.stdout))
+    Ok(folder.to_string_lossy().into_owned())
 }
 
 impl Side {
-    fn new(name: &'static str, socket: PathBuf, scratch: &Scratch) -> anyhow::Result<Self> {
+    fn new(name: &'static str, client: Client, socket: PathBuf, scratch: &Scratch) -> anyhow::Result<Self> {
         import(&socket, &busybox_rootfs(scratch.path()))?;
         Ok(Self {
             name,
+            client,
             socket,
-            cached: folder(scratch, "cached", CACHED)?.1,
-            nothing: folder(scratch, "nothing", "FROM app\n")?.1,
-            run: folder(scratch, "run", "FROM app\nRUN true\n")?.1,
+            cached: folder(scratch, "cached", CACHED)?,
+            nothing: folder(scratch, "nothing", "FROM app\n")?,
+            run: folder(scratch, "run", "FROM app\nRUN true\n")?,
         })
     }
 
-    fn client(&self, arguments: &[&str]) -> anyhow::Result<f64> {
-        let mut command = Command::new("docker");
-        command
-            .arg("-H")
-            .arg(format!("unix://{}", self.socket.display()))
-            .args(arguments);
-        let begun = Instant::now();
-        let output = command
-            .env("DOCKER_BUILDKIT", "0")
-            .stdin(Stdio::null())
-            .output()?;
-        let time = begun.elapsed().as_secs_f64() * 1e3;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{} {arguments:?}: {said}", self.name);
-        Ok(time)
-    }
-
-    /// Builds by the API; nothing stays of it but what the builder keeps.
-    fn build(&self, archive: &[u8], options: &str) -> anyhow::Result<f64> {
-        let tar = [("Content-Type", "application/x-tar")];
-        let target = format!("/v1.41/build?rm=1{options}");
-        let begun = Instant::now();
-        let answer = request_unix(&self.socket, "POST", &target, &tar, archive)?;
-        let time = begun.elapsed().as_secs_f64() * 1e3;
-        let said = answer.text();
-        ensure!(said.contains("Successfully built"), "{}: {said}", self.name);
-        Ok(time)
+    fn client(&self, words: &[&str]) -> anyhow::Result<f64> {
+        self.client.time(&self.socket, words).context(self.name)
     }
 
     fn container(&self) -> anyhow::Result<f64> {
@@ -121,37 +87,38 @@ impl Side {
         Ok(begun.elapsed().as_secs_f64() * 1e3)
     }
 
-    fn round(&self, folder: &Path) -> anyhow::Result<[f64; ROWS.len()]> {
-        let folder = folder.to_string_lossy();
-        let nothing = self.build(&self.nothing, "&nocache=1")?;
+    fn round(&self) -> anyhow::Result<[f64; ROWS.len()]> {
+        let nothing = self.client(&["build", "--no-cache", &self.nothing])?;
         Ok([
-            self.client(&["build", "-t", "built", &folder])?,
-            self.client(&["version"])?,
-            self.build(&self.cached, "&t=built")?,
-            self.build(&self.run, "&nocache=1")? - nothing,
+            self.client(&["build", "-t", "built", &self.cached])?,
+            self.client(&["buildx", "version"])?,
+            self.client(&["build", "--no-cache", &self.run])? - nothing,
             self.container()?,
         ])
     }
 }
 
 pub(crate) fn run() -> anyhow::Result<()> {
-    let rounds = std::env::var("BERTH_BENCH_ROUNDS")
-        .ok()
-        .and_then(|text| text.parse().ok());
-    let rounds = rounds.unwrap_or(ROUNDS);
-    println!("\n# builds: medians of {rounds}");
+    let rounds = rounds(ROUNDS);
     let scratch = Scratch::new();
+    let client = Client::new(&scratch)?;
+    println!(
+        "\n# builds: medians of {rounds}, beside docker {} with its BuildKit; buildx {}, Compose {}",
+        peer_version("dockerd"),
+        client.version(&["buildx", "version"])?,
+        client.version(&["compose", "version"])?
+    );
     let berth = Berth::new(crate::berth_program()?);
     let mut engine = Engine::start(&berth, &scratch, &[]);
-    let ours = Side::new("berth", engine.socket(), &scratch)?;
+    let ours = Side::new("berth", client.clone(), engine.socket(), &scratch)?;
     let measured = std::thread::scope(|scope| {
         // dockerd takes its thread into a network of its own.
         let measuring = scope.spawn(|| {
             let dockerd = Dockerd::start(&scratch);
-            let theirs = Side::new("docker", dockerd.socket(), &scratch)?;
+            let theirs = Side::new("docker", client.clone(), dockerd.socket(), &scratch)?;
             let sockets = [ours.socket.clone(), theirs.socket.clone()];
-            let measured = measure(&scratch.join("cached"), rounds, &[ours, theirs])
-                .and_then(|()| compose::measure(&scratch, rounds, sockets));
+            let measured = measure(rounds, &[ours, theirs])
+                .and_then(|()| compose::measure(&scratch, rounds, &client, sockets));
             dockerd.clear();
             measured
         });
@@ -161,11 +128,11 @@ pub(crate) fn run() -> anyhow::Result<()> {
     measured
 }
 
-fn measure(folder: &Path, rounds: usize, sides: &[Side; 2]) -> anyhow::Result<()> {
+fn measure(rounds: usize, sides: &[Side; 2]) -> anyhow::Result<()> {
     let mut seen: [Vec<[f64; ROWS.len()]>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds {
         for (side, seen) in sides.iter().zip(&mut seen) {
-            let times = side.round(folder)?;
+            let times = side.round()?;
             // The first one does the steps.
             if round > 0 {
                 seen.push(times);

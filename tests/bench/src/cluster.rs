@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, request, request_within};
+use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, peer_version, request, request_within};
 
 use crate::figures::table;
-use crate::load::{HEAD, SECONDS, better, put_one, row};
+use crate::load::{HEAD, better, put_one, row, seconds};
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
@@ -34,8 +34,10 @@ const REQUESTS: [(&str, &str, &str, bool); 3] = [
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
-        "# cluster: {MEMBERS} members of Berth beside {MEMBERS} of etcd 3.4.23 --enable-v2=true on one machine, \
-         64-byte values, {SECONDS} s each, load by wrk -t1, processor time of all members"
+        "# cluster: {MEMBERS} members of Berth beside {MEMBERS} of etcd {} --enable-v2=true on one machine, \
+         64-byte values, {} s each, load by wrk -t1, processor time of all members",
+        peer_version("etcd"),
+        seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
     let mut rows = Vec::new();
@@ -92,8 +94,9 @@ fn log_figures(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
 /// Kills the leader of each again and again while one client writes.
 pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     println!(
-        "# kills: the leader of {MEMBERS} members is killed {kills} times; the time without an acknowledged write, \
-         election timeout {} ms",
+        "# kills, beside etcd {}: the leader of {MEMBERS} members is killed {kills} times; the time without an \
+         acknowledged write, election timeout {} ms",
+        peer_version("etcd"),
         ELECTION.as_millis()
     );
     let berth = Berth::new(crate::berth_program()?);

@@ -5,17 +5,24 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Engine, Process, Scratch, busybox_rootfs, request_unix, until};
+use berth_harness::{
+    Berth, Engine, Process, Scratch, busybox_rootfs, peer, peer_version, request_unix, until,
+};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use crate::containers_commands::Bundle;
 use crate::containers_many::Place;
 use crate::figures::{median, resident_mebibytes, table};
-use crate::{containers_flow, containers_many};
+use crate::{containers_flow, containers_flushes, containers_many, figures};
 
-/// Measured rounds of each row; the first of all is thrown away.
-pub(crate) const ROUNDS: usize = 50;
+/// Measured rounds of each row, if no other number is wished for; the first of all is thrown away.
+const ROUNDS: usize = 50;
+
+pub(crate) fn rounds() -> usize {
+    figures::rounds(ROUNDS)
+}
+
 /// The pause before each start when they are measured alone. One after the other, a start finds locks of the kernel taken
 /// and caches filled by the one before; on a host at work it does not.
 const PAUSE: Duration = Duration::from_millis(150);
@@ -84,9 +91,9 @@ impl Daemon {
 }
 
 /// Runs the rounds of all daemons in turn, so that a drift of the machine meets all alike.
-fn rounds(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
+fn measured(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
     let mut seen: Vec<Vec<[f64; 5]>> = daemons.iter().map(|_| Vec::new()).collect();
-    for round in 0..=ROUNDS {
+    for round in 0..=rounds() {
         for (daemon, seen) in daemons.iter().zip(&mut seen) {
             std::thread::park_timeout(pause);
             let times = daemon.round()?;
@@ -101,7 +108,7 @@ fn rounds(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> 
         .collect())
 }
 
-/// Debian's dockerd on a scratch root and socket, with the test image. Its bridge and its firewall are in a network namespace
+/// dockerd on a scratch root and socket, with the test image. Its bridge and its firewall are in a network namespace
 /// of its own, which goes with it.
 fn dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
     let begin = || {
@@ -116,7 +123,7 @@ fn dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf
 
 fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
     let socket = scratch.join("docker.sock");
-    let mut command = Command::new("dockerd");
+    let mut command = peer("dockerd");
     command
         .arg(format!("--data-root={}", scratch.join("docker").display()))
         .arg(format!("--exec-root={}", scratch.join("docker-run").display()))
@@ -159,7 +166,9 @@ pub(crate) enum Part {
 
 pub(crate) fn run(part: Part) -> anyhow::Result<()> {
     println!(
-        "\n# containers: create, start, wait and remove of `true` from a busybox image, medians of {ROUNDS}"
+        "\n# containers: create, start, wait and remove of `true` from a busybox image, medians of {}, beside docker {}",
+        rounds(),
+        peer_version("dockerd")
     );
     let scratch = Scratch::new();
     let rootfs = busybox_rootfs(scratch.path());
@@ -201,10 +210,11 @@ fn measure(
         ("one after the other, ms", Duration::ZERO),
         ("each alone, ms", PAUSE),
     ] {
-        let medians = rounds(daemons, pause)?;
+        let medians = measured(daemons, pause)?;
         report(title, daemons, &medians, &bundle.time(pause)?);
     }
     report_memory(&[("idle, with one image", idle), ("after the rounds", both())]);
+    containers_flushes::run([&daemons[0], &daemons[1]], scratch.path())?;
     let place = |name: &str, process: u32| Place {
         path: scratch.join(name),
         process,

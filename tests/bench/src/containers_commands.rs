@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use berth_harness::Scratch;
+use berth_harness::{Scratch, peer, peer_version};
 use serde_json::{Value, json};
 
-use crate::containers::{Daemon, ROUNDS};
+use crate::containers::{Daemon, rounds};
 use crate::figures::median;
 
 /// The hidden word with which the benchmark times commands in a mount namespace of its own.
@@ -58,9 +58,12 @@ impl Bundle {
     pub(crate) fn time(&self, pause: Duration) -> anyhow::Result<Vec<(String, f64)>> {
         // crun refuses a hybrid cgroup layout: the version 2 mount goes away in a mount namespace of this measurement.
         let script = "umount /sys/fs/cgroup/unified 2>/dev/null; exec \"$@\"";
+        // The programs are found where this one looks for them.
+        let inside = peer(std::env::current_exe()?);
         let output = Command::new("unshare")
             .args(["--mount", "sh", "-c", script, "sh"])
-            .arg(std::env::current_exe()?)
+            .arg(inside.get_program())
+            .args(inside.get_args())
             .arg(INSIDE)
             .args([&self.path, &self.state])
             .arg(pause.as_millis().to_string())
@@ -74,7 +77,10 @@ impl Bundle {
         let seen: Value = serde_json::from_slice(&output.stdout)?;
         let rows = seen.as_object().context("no figures")?.iter();
         Ok(rows
-            .map(|(name, value)| (name.clone(), value.as_f64().unwrap_or(0.0)))
+            .map(|(name, value)| {
+                let command = format!("{name} {} run", peer_version(name));
+                (command, value.as_f64().unwrap_or(0.0))
+            })
             .collect())
     }
 }
@@ -86,7 +92,7 @@ pub(crate) fn time_commands(words: &[&str]) -> anyhow::Result<()> {
     };
     let pause = Duration::from_millis(pause.parse()?);
     let mut seen: [Vec<f64>; 2] = [Vec::new(), Vec::new()];
-    for round in 0..=ROUNDS {
+    for round in 0..=rounds() {
         for (program, seen) in ["crun", "runc"].iter().zip(&mut seen) {
             std::thread::park_timeout(pause);
             let started = Instant::now();
@@ -96,7 +102,7 @@ pub(crate) fn time_commands(words: &[&str]) -> anyhow::Result<()> {
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .status()
-                .with_context(|| format!("the benchmark needs Debian's {program}"))?;
+                .with_context(|| format!("the benchmark needs {program}"))?;
             ensure!(status.success(), "{program} failed with {status}");
             if round > 0 {
                 seen.push(started.elapsed().as_secs_f64() * 1e3);
@@ -104,6 +110,6 @@ pub(crate) fn time_commands(words: &[&str]) -> anyhow::Result<()> {
         }
     }
     let [crun, runc] = seen.map(median);
-    println!("{}", json!({ "crun run": crun, "runc run": runc }));
+    println!("{}", json!({ "crun": crun, "runc": runc }));
     Ok(())
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use berth_harness::request_unix_within;
 use serde_json::Value;
 
-use crate::containers::{Daemon, JSON, ROUNDS};
+use crate::containers::{Daemon, JSON, rounds};
 use crate::figures::{median, table};
 
 /// Containers at once.
@@ -160,7 +160,7 @@ pub(crate) fn run(daemons: &[Daemon], places: &[Place]) -> anyhow::Result<()> {
             .map(|_| daemon.crowd())
             .collect::<anyhow::Result<Vec<_>>>()?;
         let beside = daemon.start(&["sleep", "1000"], "")?;
-        let execs = (0..=ROUNDS)
+        let execs = (0..=rounds())
             .map(|_| daemon.exec(&beside))
             .collect::<anyhow::Result<Vec<_>>>()?;
         daemon.remove(&beside)?;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::cluster;
 use crate::containers::{JSON, import};
 use crate::dns_load::{Peer, is_known, load, question, socket};
-use crate::figures::table;
+use crate::figures::{rounds, table};
 use crate::registered;
 
 /// Containers that are started and stopped.
@@ -34,7 +34,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     containers(&berth)?;
     names(&berth)?;
-    cluster::kills(KILLS)
+    cluster::kills(rounds(KILLS))
 }
 
 /// Where a store answers by DNS, as its log says.
@@ -87,6 +87,16 @@ fn until_known(
     })
 }
 
+/// The time from a request to start a container until the answer. It is removed then.
+fn answer_of_start(engine: &Path, name: &str, body: &str) -> anyhow::Result<Duration> {
+    ask(engine, "POST", &format!("create?name={name}"), body)?;
+    let begun = Instant::now();
+    ask(engine, "POST", &format!("{name}/start"), "")?;
+    let time = begun.elapsed();
+    ask(engine, "DELETE", &format!("{name}?force=true"), "")?;
+    Ok(time)
+}
+
 /// Starts and stops containers on one host.
 fn containers(berth: &Berth) -> anyhow::Result<()> {
     let scratch = Scratch::new();
@@ -96,8 +106,10 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
     import(&engine.socket(), &busybox_rootfs(scratch.path()))?;
     let (dns, path) = (dns_address(|| engine.log()), engine.socket());
     let (mut found, mut gone) = (Vec::new(), Vec::new());
+    let (mut answered, mut alone) = (Vec::new(), Vec::new());
     let body = "{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"1000\"],\"ExposedPorts\":{\"80/tcp\":{}}}";
-    for round in 0..=ROUNDS {
+    let without_ports = "{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"1000\"]}";
+    for round in 0..=rounds(ROUNDS) {
         let name = format!("web{round}");
         ask(&path, "POST", &format!("create?name={name}"), body)?;
         let start = || ask(&path, "POST", &format!("{name}/start"), "");
@@ -107,16 +119,27 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
             until_known(false, (dns, &name), stop)?,
         );
         ask(&path, "DELETE", &name, "")?;
+        // The answer to a start waits for the key, if there is to be one.
+        let with_port = answer_of_start(&path, &name, body)?;
+        let without_port = answer_of_start(&path, &name, without_ports)?;
         // The first one warms everything up.
         if round > 0 {
             found.push(times.0);
             gone.push(times.1);
+            answered.push(with_port);
+            alone.push(without_port);
         }
     }
     engine.teardown();
     let rows = [
         row("start of a container until DNS finds it", &mut found, 1),
         row("stop of a container until DNS finds it no more", &mut gone, 1),
+        row(
+            "start of a container until the answer, with its key",
+            &mut answered,
+            1,
+        ),
+        row("the same without a port, and so without a key", &mut alone, 1),
     ];
     table(&["on one host", "median ms", "p99 ms"], &rows);
     Ok(())

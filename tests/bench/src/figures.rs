@@ -5,6 +5,16 @@ use std::path::Path;
 /// Kernel clock ticks per second in `/proc/PID/stat`; 100 on every Linux that Berth runs on.
 const TICKS: f64 = 100.0;
 
+/// How often something is measured: `BERTH_BENCH_ROUNDS` times, or as often as it takes for figures that stand.
+pub(crate) fn rounds(usual: usize) -> usize {
+    wished("BERTH_BENCH_ROUNDS").unwrap_or(usual)
+}
+
+/// A number from a variable.
+pub(crate) fn wished<T: std::str::FromStr>(name: &str) -> Option<T> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
 /// CPU seconds that a process has used so far.
 pub(crate) fn cpu_seconds(process: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();

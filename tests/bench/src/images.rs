@@ -1,14 +1,14 @@
 //! Images: pulled from a registry on this machine, pushed, saved and loaded, beside dockerd.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::process::Command;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, busybox_rootfs};
+use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, busybox_rootfs, peer_version};
 
+use crate::clients::Client;
 use crate::containers::{Daemon, import};
-use crate::figures::{median, table};
+use crate::figures::{median, rounds, table};
 use crate::images_pull::{starts, unpack_by_tar};
 
 /// Measured rounds of each row.
@@ -25,6 +25,7 @@ const REGISTRY_PRIORITY: i32 = 10;
 /// One of the two, driven by docker's client.
 struct Side {
     name: &'static str,
+    client: Client,
     socket: PathBuf,
     registry: String,
 }
@@ -32,21 +33,7 @@ struct Side {
 impl Side {
     /// Runs a command; gives its milliseconds.
     fn time(&self, arguments: &[&str]) -> anyhow::Result<f64> {
-        let mut command = Command::new("docker");
-        command
-            .arg("-H")
-            .arg(format!("unix://{}", self.socket.display()))
-            .args(arguments);
-        let begun = Instant::now();
-        let output = command.stdin(Stdio::null()).output()?;
-        let time = begun.elapsed().as_secs_f64() * 1e3;
-        ensure!(
-            output.status.success(),
-            "{} {arguments:?}: {}",
-            self.name,
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(time)
+        self.client.time(&self.socket, arguments).context(self.name)
     }
 
     fn image(&self) -> String {
@@ -182,8 +169,10 @@ fn files_below(root: &Path) -> anyhow::Result<Vec<(PathBuf, u64)>> {
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
-        "\n# images: {LAYERS} layers of {} MiB by docker's client, medians of {ROUNDS}",
-        LAYER_BYTES >> 20
+        "\n# images: {LAYERS} layers of {} MiB by docker's client, medians of {}, beside docker {}",
+        LAYER_BYTES >> 20,
+        rounds(ROUNDS),
+        peer_version("dockerd")
     );
     // A disk as a fresh host has it: where each deleted file is discarded at once, both sides wait for minutes.
     let host = Scratch::new();
@@ -193,8 +182,10 @@ pub(crate) fn run() -> anyhow::Result<()> {
     fill(&scratch, &registry.address().to_string())?;
     let berth = Berth::new(crate::berth_program()?);
     let mut engine = Engine::start(&berth, &scratch, &[]);
+    let client = Client::new(&scratch)?;
     let ours = Side {
         name: "berth",
+        client: client.clone(),
         socket: engine.socket(),
         registry: registry.address().to_string(),
     };
@@ -205,6 +196,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             let registry = registry_aside(&scratch)?;
             let theirs = Side {
                 name: "docker",
+                client,
                 socket: dockerd.socket(),
                 registry: registry.address().to_string(),
             };
@@ -221,7 +213,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 
 fn measure(scratch: &Scratch, sides: &[Side; 2]) -> anyhow::Result<()> {
     let mut seen: [Vec<[f64; 4]>; 2] = [Vec::new(), Vec::new()];
-    for round in 0..=ROUNDS {
+    for round in 0..=rounds(ROUNDS) {
         for (side, seen) in sides.iter().zip(&mut seen) {
             let times = side.round(scratch, round)?;
             if round > 0 {
@@ -229,7 +221,7 @@ fn measure(scratch: &Scratch, sides: &[Side; 2]) -> anyhow::Result<()> {
             }
         }
     }
-    let tar = (0..ROUNDS).map(|_| unpack_by_tar(&scratch.join("layout"), &scratch.join("unpacked")));
+    let tar = (0..rounds(ROUNDS)).map(|_| unpack_by_tar(&scratch.join("layout"), &scratch.join("unpacked")));
     let tar = median(tar.collect::<anyhow::Result<_>>()?);
     let mut starts = Vec::new();
     for side in sides {

@@ -7,10 +7,14 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use berth_harness::request;
 
-use crate::figures::cpu_seconds;
+use crate::figures::{cpu_seconds, wished};
 
-/// Seconds of each measurement.
-pub(crate) const SECONDS: u32 = 5;
+/// Seconds of each measurement, unless `BERTH_BENCH_SECONDS` says otherwise.
+const SECONDS: u32 = 5;
+
+pub(crate) fn seconds() -> u32 {
+    wished("BERTH_BENCH_SECONDS").unwrap_or(SECONDS)
+}
 
 /// Bytes of a value unless it is said otherwise.
 const VALUE: usize = 64;
@@ -74,7 +78,7 @@ pub(crate) fn load_of(
         .args([
             "-t1",
             &format!("-c{connections}"),
-            &format!("-d{SECONDS}s"),
+            &format!("-d{}s", seconds()),
             "--timeout",
             "5s",
             "-s",

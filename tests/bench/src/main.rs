@@ -3,11 +3,13 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod builds;
+mod clients;
 mod cluster;
 mod compose;
 mod containers;
 mod containers_commands;
 mod containers_flow;
+mod containers_flushes;
 mod containers_many;
 mod discovery;
 mod dns_load;
@@ -19,6 +21,7 @@ mod images_pull;
 mod load;
 mod plot;
 mod registered;
+mod sizes;
 mod soak;
 mod store;
 
@@ -27,18 +30,23 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use containers::Part;
+use figures::rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|cluster|kills|soak MINUTES|containers [bytes]|images|builds|discovery|--plot FOLDER] (store, watches included, and containers without a word)";
+const USAGE: &str = "usage: berth-bench [store|watches|cluster|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth|--plot FOLDER] (store, watches included, and containers without a word)";
 
 fn main() -> ExitCode {
+    if let Some(folder) = std::env::var_os("BERTH_PEERS") {
+        berth_harness::take_peers_from(folder.into());
+    }
     let words: Vec<String> = std::env::args().skip(1).collect();
     let done = match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => store::run().and_then(|()| containers::run(Part::All)),
         ["store"] => store::run(),
         ["watches"] => store::watches(),
         ["cluster"] => cluster::run(),
-        ["kills"] => cluster::kills(cluster::KILLS),
+        ["kills"] => cluster::kills(rounds(cluster::KILLS)),
         ["discovery"] => discovery::run(),
+        ["growth"] => sizes::run(),
         ["soak", minutes] => soak::run(minutes),
         ["--plot"] => growth::run(Path::new("docs/plots")),
         ["--plot", folder] => growth::run(Path::new(folder)),

@@ -1,13 +1,13 @@
-//! Writes, reads, watches and memory of one store beside etcd 3.4 with the v2 API, each on fresh data on the same disk.
+//! Writes, reads, watches and memory of one store beside etcd with the v2 API, each on fresh data on the same disk.
 
 use std::net::SocketAddr;
 
 use anyhow::bail;
-use berth_harness::{Berth, Etcd, Scratch, Store, request};
+use berth_harness::{Berth, Etcd, Scratch, Store, peer_version, request};
 
 use crate::fanout::{self, Delivered};
 use crate::figures::{resident_mebibytes, table};
-use crate::load::{HEAD, Measured, SECONDS, better, put_one, row};
+use crate::load::{HEAD, Measured, better, put_one, row, seconds};
 
 /// Connections of each measurement.
 const CONNECTIONS: [u32; 3] = [1, 64, 256];
@@ -73,7 +73,9 @@ fn beside(
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
-        "# store: Berth beside etcd 3.4.23 --enable-v2=true, 64-byte values, {SECONDS} s each, load by wrk -t1"
+        "# store: Berth beside etcd {} --enable-v2=true, 64-byte values, {} s each, load by wrk -t1",
+        peer_version("etcd"),
+        seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
     let mut rows = Vec::new();

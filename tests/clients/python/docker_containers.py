@@ -1,4 +1,5 @@
-"""docker-py and containers: images, life cycles, streams, statistics, error classes. Arguments: URL, root file system."""
+"""docker-py and containers: images, life cycles, streams, statistics, error classes. Arguments: URL, root file system, and
+at the socket of a cluster the host whose containers may be pruned."""
 
 import sys
 import threading
@@ -7,7 +8,8 @@ import time
 import docker
 from docker import errors
 
-url, rootfs = sys.argv[1:3]
+url, rootfs, *host = sys.argv[1:]
+of_host = {"node": host} if host else {}
 began = int(time.time()) - 1
 client = docker.DockerClient(base_url=url, version="auto", timeout=60)
 
@@ -166,10 +168,10 @@ assert heard["Actor"]["Attributes"]["name"] == "crate", heard
 assert box.wait()["StatusCode"] == 137
 
 # The end.
-pruned = client.containers.prune()
+pruned = client.containers.prune(filters=of_host)
 assert box.id in pruned["ContainersDeleted"] and pruned["SpaceReclaimed"] >= 0, pruned
 refused(errors.NotFound, box.reload)
 assert client.containers.list(all=True) == []
 client.images.remove("made:1")
-client.images.prune(filters={"dangling": True})
+client.images.prune(filters={"dangling": True, **of_host})
 client.close()

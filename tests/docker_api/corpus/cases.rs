@@ -1,7 +1,8 @@
 //! How a case is written: `=== TITLE`, then `flags:` for the command line, and parts. `--- NAME` is a file of the build, with
 //! `crlf`, `bom` or `open` (no end of its last line) behind its name; `--- $` holds lines for a shell in the folder, for what no
-//! text can be. `+++ dockerd` is what dockerd makes of it; `+++ berth: WHY` and `+++ buildah: WHY` are what those make where it is
-//! something else. `SERVER` stands for the address of the test's own server.
+//! text can be. `+++ dockerd` is what dockerd's first builder makes of it, and `+++ berth: WHY` what Berth does where that is something
+//! else. `+++ buildkit: WHY` is what BuildKit makes where it is not what Berth does. `SERVER` stands for the
+//! address of the test's own server.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,24 @@ use super::{PATIENCE, scratch_file};
 /// Stands for a reason that somebody has to write.
 pub(super) const UNEXPLAINED: &str = "not explained";
 
+/// What has no line in a Dockerfile: there is none, or something beside it is wrong.
+const ELSEWHERE: [&str; 5] = [
+    "# syntax=",
+    ".dockerignore",
+    "build target",
+    "is a directory",
+    // The client itself says why it sends nothing.
+    "context: ",
+];
+
 /// Who makes an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Builder {
+    /// dockerd's first builder.
     Dockerd,
     Berth,
-    Buildah,
+    /// dockerd's second one.
+    Buildkit,
 }
 
 /// One Dockerfile with its files, and what becomes of it.
@@ -33,7 +46,7 @@ pub(super) struct Case {
     parts: Vec<(String, String)>,
     dockerd: String,
     berth: Option<(String, String)>,
-    buildah: Option<(String, String)>,
+    buildkit: Option<(String, String)>,
 }
 
 pub(super) fn parse(text: &str) -> Vec<Case> {
@@ -67,7 +80,7 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
             match who {
                 "dockerd" => {}
                 "berth" => case.berth = answer,
-                "buildah" => case.buildah = answer,
+                "buildkit" => case.buildkit = answer,
                 other => panic!("{}: who is {other}?", case.title),
             }
             case.parts.push((format!("+++ {who}"), String::new()));
@@ -83,7 +96,7 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
             let other = match head.as_str() {
                 "+++ dockerd" => &mut case.dockerd,
                 "+++ berth" => &mut case.berth.as_mut().unwrap().1,
-                "+++ buildah" => &mut case.buildah.as_mut().unwrap().1,
+                "+++ buildkit" => &mut case.buildkit.as_mut().unwrap().1,
                 _ => {
                     case.parts.push((head, text));
                     continue;
@@ -115,7 +128,7 @@ pub(super) fn render(cases: &[Case]) -> String {
             write!(text, "--- {head}\n{part}").unwrap();
         }
         write!(text, "+++ dockerd\n{}", case.dockerd).unwrap();
-        for (who, answer) in [("berth", &case.berth), ("buildah", &case.buildah)] {
+        for (who, answer) in [("berth", &case.berth), ("buildkit", &case.buildkit)] {
             if let Some((why, answer)) = answer {
                 write!(text, "+++ {who}: {why}\n{answer}").unwrap();
             }
@@ -188,8 +201,18 @@ impl Case {
         match builder {
             Builder::Dockerd => &self.dockerd,
             Builder::Berth => berth,
-            Builder::Buildah => self.buildah.as_ref().map_or(berth, |(_, answer)| answer),
+            Builder::Buildkit => self.buildkit.as_ref().map_or(berth, |(_, answer)| answer),
         }
+    }
+
+    /// Whether Berth's message names the line, if it is a failure.
+    pub(super) fn says_where_it_fails(&self) -> bool {
+        let said = self.wanted(Builder::Berth);
+        let is_number = |text: &str| text.starts_with(|letter: char| letter.is_ascii_digit());
+        let mut after = said.split("Dockerfile:").chain(said.split("on line ")).skip(1);
+        !said.starts_with("= ")
+            || ELSEWHERE.iter().any(|elsewhere| said.contains(elsewhere))
+            || after.any(is_number)
     }
 
     /// Notes what somebody has made of it.
@@ -200,7 +223,7 @@ impl Case {
                 return;
             }
             Builder::Berth => &mut self.berth,
-            Builder::Buildah => &mut self.buildah,
+            Builder::Buildkit => &mut self.buildkit,
         };
         let why = place.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
         *place = Some((why, answer));
@@ -211,11 +234,11 @@ impl Case {
         let dockerd = self.dockerd.clone();
         self.berth = self.berth.take().filter(|(_, answer)| *answer != dockerd);
         let berth = self.wanted(Builder::Berth).to_owned();
-        self.buildah = self.buildah.take().filter(|(_, answer)| *answer != berth);
+        self.buildkit = self.buildkit.take().filter(|(_, answer)| *answer != berth);
     }
 
     pub(super) fn is_unexplained(&self) -> bool {
-        let mut answers = [&self.berth, &self.buildah].into_iter().flatten();
+        let mut answers = [&self.berth, &self.buildkit].into_iter().flatten();
         answers.any(|(why, _)| why == UNEXPLAINED)
     }
 }

@@ -1,13 +1,20 @@
 //! A small disk of a test's own: ext4 on a file. Its power can be cut: what was not synced is gone.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use crate::process::run;
+use crate::wait::until;
 
 /// Longest a command may take.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Has ext4 take nothing more and write nothing of what it holds back: `EXT4_IOC_SHUTDOWN` without a flush of its journal.
+const CUT: &str =
+    r#"open my $disk, "<", $ARGV[0] or die; my $how = pack("I", 2); ioctl($disk, 0x8004587D, $how) or die"#;
 
 /// A mounted disk. Dropping it unmounts and removes it.
 #[derive(Debug)]
@@ -54,13 +61,17 @@ impl Disk {
         self.image.with_extension(self.cuts.to_string())
     }
 
-    fn mount(&self) {
-        let image = if self.cuts == 0 {
+    /// The file that the disk is in now.
+    fn current(&self) -> PathBuf {
+        if self.cuts == 0 {
             self.image.clone()
         } else {
             self.file()
-        };
-        ok("mount", &["-o", "loop", text(&image), text(&self.place)]);
+        }
+    }
+
+    fn mount(&self) {
+        ok("mount", &["-o", "loop", text(&self.current()), text(&self.place)]);
     }
 
     /// Every write waits from now on, until [`Self::go_on`].
@@ -79,17 +90,65 @@ impl Disk {
         ok("fsfreeze", &["-u", text(&self.place)]);
     }
 
+    /// Takes all the room that there is. Gives the file that has it.
+    ///
+    /// # Panics
+    /// When the file cannot be made.
+    #[must_use]
+    pub fn fill(&self) -> PathBuf {
+        let path = self.place.join("fill");
+        // In quick large pieces first, then to the last byte.
+        for piece in ["256M", "16M", "1M", "64K"] {
+            let mut size = std::fs::metadata(&path).map_or(0, |file| file.len());
+            loop {
+                let mut command = Command::new("fallocate");
+                command.args(["-o", &size.to_string(), "-l", piece]).arg(&path);
+                if run(&mut command, PATIENCE).code != 0 {
+                    break;
+                }
+                size = std::fs::metadata(&path).unwrap().len();
+            }
+        }
+        let mut file = File::options().append(true).create(true).open(&path).unwrap();
+        while file.write_all(&[0; 512]).is_ok() {}
+        // What is written late must have failed by now as well.
+        drop(file.sync_all());
+        path
+    }
+
+    /// The power goes in this moment: what was not flushed is lost, and nothing more is written. Whoever uses the disk has to
+    /// be killed before [`Self::power_back`].
+    ///
+    /// # Panics
+    /// When the file system does not do it.
+    pub fn cut_power(&self) {
+        ok("perl", &["-e", CUT, text(&self.place)]);
+    }
+
+    /// The power is back after [`Self::cut_power`].
+    ///
+    /// # Panics
+    /// When the disk is still in use.
+    pub fn power_back(&self) {
+        until("the disk to be nobody's", PATIENCE, || {
+            let unmounted = run(Command::new("umount").arg(&self.place), PATIENCE);
+            (unmounted.code == 0).then_some(())
+        });
+        // Namespaces that are going away may have it a little longer; mounted again now it would be the same dead one.
+        until("the last mount of the disk to go", PATIENCE, || {
+            let devices = run(Command::new("losetup").arg("-j").arg(self.current()), PATIENCE);
+            devices.ok().is_empty().then_some(())
+        });
+        self.mount();
+    }
+
     /// Keeps what the disk holds at this moment, which is all that was synced and maybe more, for [`Self::power_on`].
     /// Whoever uses the disk must be stopped, and be killed before the power comes back.
     ///
     /// # Panics
     /// When the disk cannot be copied.
     pub fn power_off(&mut self) {
-        let from = if self.cuts == 0 {
-            self.image.clone()
-        } else {
-            self.file()
-        };
+        let from = self.current();
         self.cuts += 1;
         // What the file system holds back in memory is not in the file.
         ok("cp", &["--sparse=always", text(&from), text(&self.file())]);

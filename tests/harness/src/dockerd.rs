@@ -11,6 +11,7 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use crate::http::request_unix;
+use crate::peers::peer;
 use crate::process::{Process, run};
 use crate::scratch::Scratch;
 use crate::wait::until;
@@ -83,7 +84,7 @@ impl Dockerd {
         std::fs::create_dir(&place).unwrap();
         let socket = place.join("s");
         let cgroup = scratch.name();
-        let mut command = Command::new("dockerd");
+        let mut command = peer("dockerd");
         command
             .arg(format!("--data-root={}", place.join("data").display()))
             .arg(format!("--exec-root={}", place.join("x").display()))

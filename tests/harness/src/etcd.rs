@@ -1,10 +1,10 @@
-//! Debian's etcd 3.4 with the v2 API on, as the reference and as the benchmark's peer.
+//! etcd with the v2 API on: Debian's 3.4 as the reference, and a newer one as the benchmark's peer.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
+use crate::peers;
 use crate::process::Process;
 use crate::scratch::{Scratch, free_port};
 use crate::wait::until;
@@ -72,7 +72,7 @@ impl Etcd {
 fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial: &str) -> Process {
     let client_url = format!("http://127.0.0.1:{client}");
     let peer_url = format!("http://127.0.0.1:{peer}");
-    let mut command = Command::new("/usr/bin/etcd");
+    let mut command = peers::peer("/usr/bin/etcd");
     command
         .args(["--enable-v2=true", "--logger=zap", "--log-level=error"])
         .arg(format!("--name={name}"))

@@ -10,14 +10,17 @@ mod dns;
 mod docker;
 mod dockerd;
 mod etcd;
+mod hosts;
 mod http;
 mod lan;
 mod leftovers;
+mod peers;
 mod process;
 mod registry;
 mod rootfs;
 mod saved;
 mod scratch;
+mod typed;
 mod wait;
 
 pub use berth::{Berth, Engine, Store};
@@ -27,14 +30,17 @@ pub use dns::{Dns, Zone, srv_zone};
 pub use docker::{DockerCli, clients};
 pub use dockerd::{Dockerd, own_network, unmount_below};
 pub use etcd::{Etcd, EtcdCluster};
+pub use hosts::Hosts;
 pub use http::{Response, Stream, request, request_unix, request_unix_within, request_within};
 pub use lan::Lan;
 pub use leftovers::Leftovers;
+pub use peers::{peer, peer_client, peer_version, take_peers_from};
 pub use process::{Finished, Process, run};
 pub use registry::{Gate, Registry, Rules};
 pub use rootfs::{busybox_rootfs, tools_rootfs};
 pub use saved::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
+pub use typed::Typed;
 pub use wait::until;
 
 /// Whether the long tests go to their full numbers: with `BERTH_TEST_FULL=1` in the environment.

@@ -91,12 +91,14 @@ fn serve(config: &Path) -> Process {
 pub struct Rules {
     /// Wants a token, which this user gets, or everybody without one.
     pub token: Option<Option<(String, String)>>,
-    /// Sends those who ask for blobs to another address of this host.
+    /// Sends those who ask for blobs, or bring some, to another address of this host.
     pub redirects: bool,
     /// Breaks off answers with blobs after so many bytes, as often as the second number says.
     pub breaks: Option<(usize, usize)>,
     /// Answers searches with this document.
     pub finds: Option<String>,
+    /// Answers questions for blobs with this status, as it does who only lets push.
+    pub hides: Option<u16>,
     /// Answers everything with this status and these words.
     pub refuses: Option<(u16, String)>,
 }
@@ -212,6 +214,10 @@ fn answer_itself(socket: &mut TcpStream, head: &Head, rules: &Rules) -> Option<s
         let body = format!(r#"{{"errors":[{{"code":"TOOMANYREQUESTS","message":"{words}"}}]}}"#);
         return Some(answer(socket, &format!("{status} No"), "", &body));
     }
+    let is_question = head.method == "HEAD" && head.path.contains("/blobs/");
+    if let Some(status) = rules.hides.filter(|_| is_question) {
+        return Some(answer(socket, &format!("{status} No"), "", ""));
+    }
     let is_search = head.path.starts_with("/v1/search?");
     if let Some(found) = rules.finds.as_ref().filter(|_| is_search) {
         let kind = "Content-Type: application/json\r\n";
@@ -275,6 +281,9 @@ fn pass(
         let to = format!("Location: http://127.0.0.2:{}/elsewhere{path}\r\n", own.port());
         return answer(&mut socket, "307 Temporary Redirect", &to, "");
     }
+    if head.method == "POST" && rules.redirects {
+        return send_on(socket, reader, &head, &path, registry, own);
+    }
     let limit = rules.breaks.filter(|(_, times)| is_blob && *times > 0);
     if let Some((bytes, times)) = limit {
         let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -288,6 +297,24 @@ fn pass(
         registry,
         limit.map(|(bytes, _)| bytes),
     )
+}
+
+/// Hands on the beginning of an upload; its rest is to go to the other address.
+fn send_on(
+    mut socket: TcpStream,
+    reader: BufReader<TcpStream>,
+    head: &Head,
+    path: &str,
+    registry: SocketAddr,
+    own: SocketAddr,
+) -> std::io::Result<()> {
+    let mut upstream = hand_on(reader, head, path, registry)?;
+    let mut answered = String::new();
+    upstream.read_to_string(&mut answered)?;
+    let elsewhere = format!("Location: http://127.0.0.2:{}/elsewhere/", own.port());
+    let answered = answered.replace(&format!("Location: http://{own}/"), &elsewhere);
+    socket.write_all(answered.as_bytes())?;
+    socket.shutdown(Shutdown::Both)
 }
 
 fn give_token(socket: &mut TcpStream, head: &Head, rules: &Rules) -> std::io::Result<()> {
@@ -322,12 +349,32 @@ fn give_token(socket: &mut TcpStream, head: &Head, rules: &Rules) -> std::io::Re
 /// Hands a request on and brings the answer back, or the beginning of it.
 fn forward(
     socket: TcpStream,
-    mut reader: BufReader<TcpStream>,
+    reader: BufReader<TcpStream>,
     head: &Head,
     path: &str,
     registry: SocketAddr,
     limit: Option<usize>,
 ) -> std::io::Result<()> {
+    let mut upstream = hand_on(reader, head, path, registry)?;
+    let mut client = &socket;
+    match limit {
+        None => drop(std::io::copy(&mut upstream, &mut client)?),
+        Some(limit) => drop(std::io::copy(
+            &mut (&mut upstream).take(limit as u64),
+            &mut client,
+        )?),
+    }
+    drop(upstream.shutdown(Shutdown::Both));
+    socket.shutdown(Shutdown::Both)
+}
+
+/// Sends a request to the registry, whose answer is to be read from the connection.
+fn hand_on(
+    mut reader: BufReader<TcpStream>,
+    head: &Head,
+    path: &str,
+    registry: SocketAddr,
+) -> std::io::Result<TcpStream> {
     let mut upstream = TcpStream::connect(registry)?;
     write!(
         upstream,
@@ -347,14 +394,5 @@ fn forward(
         // The body, until the client or the registry has enough.
         drop(std::io::copy(&mut reader, &mut to));
     });
-    let mut client = &socket;
-    match limit {
-        None => drop(std::io::copy(&mut upstream, &mut client)?),
-        Some(limit) => drop(std::io::copy(
-            &mut (&mut upstream).take(limit as u64),
-            &mut client,
-        )?),
-    }
-    drop(upstream.shutdown(Shutdown::Both));
-    socket.shutdown(Shutdown::Both)
+    Ok(upstream)
 }

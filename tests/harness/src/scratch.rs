@@ -1,8 +1,11 @@
 //! A place of a test's own: a temporary directory and a short name that nothing else on the host has.
 
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use tempfile::TempDir;
 
@@ -17,6 +20,9 @@ const FIRST_PORT: u16 = 11_000;
 const PORTS: u16 = 16_000;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
+
+/// One for each port that this process has taken.
+static RESERVED: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// A temporary directory and names for bridge, table, cgroup and subnet that no other test uses.
 #[derive(Debug)]
@@ -113,8 +119,21 @@ pub fn free_port() -> u16 {
     let start = u16::try_from(std::process::id() * 64 % u32::from(PORTS)).unwrap();
     (0..PORTS)
         .map(|_| FIRST_PORT + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed)) % PORTS)
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .find(|port| reserve(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok())
         .expect("a free port")
+}
+
+/// Takes a port for this process until it ends: other test programs look for free ones at the same time.
+fn reserve(port: u16) -> bool {
+    let name = SocketAddr::from_abstract_name(format!("berth-test-port-{port}")).unwrap();
+    let Ok(place) = UnixDatagram::bind_addr(&name) else {
+        return false;
+    };
+    RESERVED
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push(place);
+    true
 }
 
 #[cfg(test)]

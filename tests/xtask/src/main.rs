@@ -1,4 +1,4 @@
-//! The repository's own tasks: `cargo xtask test|ci|bench|package|hosts|doc`.
+//! The repository's own tasks: `cargo xtask test|ci|bench|peers|package|hosts|doc`.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -7,6 +7,7 @@ mod failures;
 mod hosts;
 mod package;
 mod packages;
+mod peers;
 mod suite;
 
 use std::env;
@@ -24,7 +25,8 @@ commands:
                 with BERTH_TEST_FULL=1 also check the documentation of crates, and run long tests whole;
                 with names such as docker_api or berth-store, run those test programs only
   ci            test, plus the dependency rules where cargo-deny is installed
-  bench [ARGS]  measure Berth beside etcd, crun and docker in one run and print the ratios
+  bench [ARGS]  measure Berth beside the newest etcd, crun, runc and docker that Debian has, and print the ratios
+  peers         unpack those that bench measures, install nothing, and print the folder: BERTH_PEERS for berth-bench
   package [PROFILE]
                 build a Debian package of this commit, with cargo's profile dist unless another one is named
   hosts [NAME..]
@@ -40,6 +42,7 @@ fn main() -> ExitCode {
         "test" => packages::install(packages::FOR_TESTS).and_then(|()| suite::run(&rest)),
         "ci" => test().and_then(|()| dependency_rules()),
         "bench" => bench(&rest),
+        "peers" => peers::unpacked().map(|folder| println!("{}", folder.display())),
         "package" => package::build(rest.first().map_or("dist", String::as_str))
             .map(|made| println!("\n{}", made.display())),
         "hosts" => hosts::run(&rest),
@@ -91,7 +94,10 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
         .filter(|message| message["target"]["name"] == "berth-bench")
         .find_map(|message| message["executable"].as_str())
         .context("cargo built no berth-bench")?;
-    let status = Command::new(program).args(arguments).status()?;
+    let status = Command::new(program)
+        .args(arguments)
+        .env("BERTH_PEERS", peers::unpacked()?)
+        .status()?;
     if !status.success() {
         bail!("berth-bench: {status}");
     }

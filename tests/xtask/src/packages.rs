@@ -16,7 +16,6 @@ const fn package(name: &'static str, shows: &'static str) -> Package {
     Package { name, shows }
 }
 
-const BUILDAH: Package = package("buildah", "/usr/bin/buildah");
 const BTRFS: Package = package("btrfs-progs", "/sbin/mkfs.btrfs");
 const BUSYBOX: Package = package("busybox-static", "/bin/busybox");
 const CHROMEDRIVER: Package = package("chromium-driver", "/usr/bin/chromedriver");
@@ -53,7 +52,6 @@ const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-pack
 /// What `cargo xtask test` needs: real clients and the stuff of test images.
 pub(crate) const FOR_TESTS: &[Package] = &[
     BTRFS,
-    BUILDAH,
     BUSYBOX,
     CHROMEDRIVER,
     CHROMIUM,
@@ -81,21 +79,14 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     UMOCI,
 ];
 
-/// What `cargo xtask bench` needs on top: the peers and a load generator.
+/// What `cargo xtask bench` needs beside [`crate::peers`]: a load generator and servers of names.
 pub(crate) const FOR_BENCHMARKS: &[Package] = &[
     BUSYBOX,
-    CURL,
-    DOCKER,
-    DOCKER_COMPOSE,
-    DOCKER_COMPOSE,
-    ETCD,
-    ETCDCTL,
+    IP,
     REGISTRY,
     SKOPEO,
     UMOCI,
-    package("crun", "/usr/bin/crun"),
     package("dnsmasq-base", "/usr/sbin/dnsmasq"),
-    package("runc", "/usr/sbin/runc"),
     package("unbound", "/usr/sbin/unbound"),
     package("wrk", "/usr/bin/wrk"),
 ];

@@ -30,13 +30,15 @@ const LONG: &[&str] = &[
     "faults",
     "clients",
     "cli",
+    "swarm",
     "discovery",
     "seeds",
     "model",
 ];
 
-/// A program that takes longer hangs: it is ended, and what it has said is shown.
+/// A program that takes longer hangs: it is ended, and what it has said is shown. Long tests that run whole have more.
 const LONGEST: &str = "40m";
+const LONGEST_OF_ALL: &str = "150m";
 
 /// What a crate's own tests are called after the crate.
 const UNITS: &str = " (units)";
@@ -184,8 +186,10 @@ fn program(message: &Value) -> Option<Program> {
 fn play(program: &Program, log: &Path) -> anyhow::Result<(ExitStatus, f32)> {
     let output = File::create(log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = Command::new("timeout");
+    let is_full = std::env::var_os(crate::FULL).is_some();
+    let limit = if is_full { LONGEST_OF_ALL } else { LONGEST };
     command
-        .args(["--foreground", "--signal=KILL", LONGEST])
+        .args(["--foreground", "--signal=KILL", limit])
         .arg(&program.path)
         .current_dir(&program.directory)
         .env("CARGO_MANIFEST_DIR", &program.directory)

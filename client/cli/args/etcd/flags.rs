@@ -1,4 +1,17 @@
 //! The flags of `etcd`: which there are, of 0.4 to 3.5, and what becomes of each.
+//!
+//! Those that `berth store` and `berth proxy` have are defined there. They count here under the names that etcd has for them,
+//! which are their aliases where the names differ.
+
+use std::ffi::OsString;
+use std::sync::LazyLock;
+
+use clap::builder::Resettable;
+use clap::error::{ContextKind, ContextValue};
+use clap::{Arg, ArgAction, Args, Command};
+
+use super::{Line, Refused, unreadable};
+use crate::args::{ProxyArgs, StoreFlags};
 
 /// How a flag is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,68 +67,126 @@ pub(super) const COMMANDS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Every flag, with its help if it does something.
-pub(super) const FLAGS: &[(&str, Kind, &str)] = &[
-    ("name", Kind::Text, "the member's name (default)"),
-    ("data-dir", Kind::Text, "directory of the data (NAME.etcd)"),
-    (
-        "listen-client-urls",
-        Kind::Text,
-        "where clients are served (http://localhost:2379,http://localhost:4001)",
-    ),
-    (
-        "advertise-client-urls",
-        Kind::Text,
-        "what clients are told to use",
-    ),
-    (
-        "listen-peer-urls",
-        Kind::Text,
-        "where other members would be served (http://localhost:2380)",
-    ),
-    (
-        "initial-advertise-peer-urls",
-        Kind::Text,
-        "what other members are told to use",
-    ),
-    (
-        "initial-cluster",
-        Kind::Text,
-        "NAME=URL of each member that forms the cluster, this one too",
-    ),
-    ("initial-cluster-state", Kind::Text, "new, or existing"),
-    (
-        "initial-cluster-token",
-        Kind::Text,
-        "tells clusters apart that are formed at the same URLs (etcd-cluster)",
-    ),
-    (
-        "snapshot-count",
-        Kind::Text,
-        "log entries between two snapshots (10000)",
-    ),
-    (
-        "heartbeat-interval",
-        Kind::Text,
-        "milliseconds between two heartbeats (100)",
-    ),
-    (
-        "election-timeout",
-        Kind::Text,
-        "milliseconds without one to an election (1000)",
-    ),
-    (
-        "cors",
-        Kind::Text,
-        "origins whose pages may read answers; * for all",
-    ),
+/// Clients of 0.x and of 2.x look for a member here.
+pub(crate) const CLIENTS: &str = "http://localhost:2379,http://localhost:4001";
+/// Other members do here.
+pub(crate) const PEERS: &str = "http://localhost:2380";
+
+/// What etcd uses where `berth store` uses something else.
+const DEFAULTS: [(&str, &str); 4] = [
+    ("listen-client-urls", CLIENTS),
+    ("listen-peer-urls", PEERS),
+    ("initial-cluster-token", "etcd-cluster"),
+    ("discovery-fallback", "proxy"),
+];
+
+/// Flags of the gateway alone have this in front.
+const GATEWAY: &str = "proxy-";
+
+/// A flag and its help, which is empty if it does nothing.
+pub(super) type Flag = (String, Kind, String);
+
+/// Every flag.
+pub(super) static FLAGS: LazyLock<Vec<Flag>> = LazyLock::new(|| {
+    let of_store = command::<StoreFlags>();
+    let of_gateway = command::<ProxyArgs>();
+    let gateway = of_gateway
+        .get_arguments()
+        .filter(|flag| name(flag).starts_with(GATEWAY));
+    let shared = of_store.get_arguments().chain(gateway).map(|flag| {
+        let kind = if is_switch(flag) { Kind::Bool } else { Kind::Text };
+        let mut help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+        if let Some(default) = default(flag).filter(|_| kind == Kind::Text) {
+            help += &format!(" ({default})");
+        }
+        (name(flag).to_owned(), kind, help)
+    });
+    let of_etcd = ONLY_ETCD
+        .iter()
+        .map(|(name, kind, help)| ((*name).to_owned(), *kind, (*help).to_owned()));
+    shared.chain(of_etcd).collect()
+});
+
+/// The flags of a server, without their variables.
+fn command<F: Args>() -> Command {
+    let command = Command::new("etcd").no_binary_name(true);
+    F::augment_args(command).mut_args(|flag| flag.env(Resettable::Reset))
+}
+
+/// The name that etcd has for a flag.
+fn name(flag: &Arg) -> &str {
+    let aliases = flag.get_all_aliases().unwrap_or_default();
+    let alias = aliases.first().copied();
+    alias.or(flag.get_long()).unwrap_or_default()
+}
+
+fn is_switch(flag: &Arg) -> bool {
+    matches!(flag.get_action(), ArgAction::SetTrue)
+}
+
+fn default(flag: &Arg) -> Option<String> {
+    if let Some((_, value)) = DEFAULTS.iter().find(|(known, _)| *known == name(flag)) {
+        return Some((*value).to_owned());
+    }
+    let values = flag.get_default_values().iter();
+    let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+    Some(values.join(",")).filter(|values| !values.is_empty())
+}
+
+impl Line {
+    /// What the line says of the flags of a server; an empty value counts as none.
+    pub(crate) fn flags<F: Args>(&self) -> Result<F, Refused> {
+        let command = command::<F>();
+        let words = command.get_arguments().filter_map(|flag| {
+            let long = flag.get_long()?;
+            let given = self.get(name(flag)).filter(|value| !value.is_empty());
+            // No entries between two snapshots stand for the usual number.
+            let given = given.filter(|value| *value != "0" || name(flag) != "snapshot-count");
+            if is_switch(flag) {
+                return (given == Some("true")).then(|| format!("--{long}"));
+            }
+            let value = given.map(str::to_owned).or_else(|| default(flag))?;
+            Some(format!("--{long}={value}"))
+        });
+        let words: Vec<OsString> = words.map(OsString::from).collect();
+        let matches = command.clone().try_get_matches_from(words);
+        let flags = matches.and_then(|matches| F::from_arg_matches(&matches));
+        flags.map_err(|error| refused(&command, &error))
+    }
+}
+
+/// The refusal of a value, in Go's words.
+fn refused(command: &Command, error: &clap::Error) -> Refused {
+    let text = |kind| match error.get(kind) {
+        Some(ContextValue::String(text)) => text.as_str(),
+        Some(_) | None => "",
+    };
+    let long = text(ContextKind::InvalidArg).trim_start_matches("--");
+    let long = long.split([' ', '=']).next().unwrap_or_default();
+    let mut flags = command.get_arguments();
+    let flag = flags
+        .find(|flag| flag.get_long() == Some(long))
+        .map_or(long, name);
+    let why = match error.get(ContextKind::ValidValue) {
+        Some(ContextValue::Strings(values)) if !values.is_empty() => {
+            format!("it can be {}", values.join(" or "))
+        }
+        Some(_) | None => "parse error".to_owned(),
+    };
+    let value = text(ContextKind::InvalidValue);
+    unreadable(format!("invalid value {value:?} for flag -{flag}: {why}"))
+}
+
+/// The flags that only etcd has, with their help if they do something.
+const ONLY_ETCD: &[(&str, Kind, &str)] = &[
+    ("data-dir", Kind::Text, "Directory of the data (NAME.etcd)"),
     (
         "log-level",
         Kind::Text,
-        "debug, info, warn, error, panic or fatal (info)",
+        "Least level of the log: debug, info, warn, error, panic or fatal (info)",
     ),
-    ("debug", Kind::Bool, "the same as --log-level debug"),
-    ("version", Kind::Bool, "print the version and end"),
+    ("debug", Kind::Bool, "The same as --log-level debug"),
+    ("version", Kind::Bool, "Print the version and end"),
     ("addr", Kind::Text, "HOST:PORT, of 0.4: --advertise-client-urls"),
     ("bind-addr", Kind::Text, "HOST:PORT, of 0.4: --listen-client-urls"),
     (
@@ -143,7 +214,7 @@ pub(super) const FLAGS: &[(&str, Kind, &str)] = &[
     (
         "proxy",
         Kind::Text,
-        "on, or readonly: a gateway to the members of --initial-cluster (off)",
+        "Set to on or readonly: a gateway to the members of --initial-cluster (off)",
     ),
     (
         "config-file",
@@ -154,162 +225,6 @@ pub(super) const FLAGS: &[(&str, Kind, &str)] = &[
         "wal-dir",
         Kind::Never("log and images are in --data-dir; mount the disk of your choice there"),
         "",
-    ),
-    (
-        "listen-metrics-urls",
-        Kind::Text,
-        "where /metrics and /health are served by themselves",
-    ),
-    (
-        "host-whitelist",
-        Kind::Text,
-        "hosts that requests without TLS may name; * for all (*)",
-    ),
-    (
-        "force-new-cluster",
-        Kind::Bool,
-        "leave a cluster whose majority is lost, and go on alone with what is in --data-dir",
-    ),
-    (
-        "discovery",
-        Kind::Text,
-        "directory where the members that form the cluster find each other",
-    ),
-    (
-        "discovery-srv",
-        Kind::Text,
-        "domain whose SRV records name the members that form the cluster",
-    ),
-    (
-        "discovery-srv-name",
-        Kind::Text,
-        "of several clusters of the domain: _etcd-server-NAME._tcp",
-    ),
-    (
-        "dns-server",
-        Kind::Text,
-        "IP:PORT that is asked for them, of berth (those of /etc/resolv.conf)",
-    ),
-    (
-        "discovery-proxy",
-        Kind::Text,
-        "HTTP proxy by which --discovery is asked, HOST:PORT",
-    ),
-    (
-        "discovery-fallback",
-        Kind::Text,
-        "what becomes of one too many for --discovery: proxy, or exit (proxy)",
-    ),
-    (
-        "proxy-failure-wait",
-        Kind::Text,
-        "milliseconds that a member which failed is not tried again (5000)",
-    ),
-    (
-        "proxy-refresh-interval",
-        Kind::Text,
-        "milliseconds between two looks at the list of members (30000)",
-    ),
-    (
-        "proxy-dial-timeout",
-        Kind::Text,
-        "milliseconds for a connection to a member (1000)",
-    ),
-    (
-        "proxy-write-timeout",
-        Kind::Text,
-        "milliseconds in which what was sent has to arrive (5000; 0: no limit)",
-    ),
-    (
-        "proxy-read-timeout",
-        Kind::Text,
-        "milliseconds in which an answer has to begin (0: no limit)",
-    ),
-    (
-        "ca-file",
-        Kind::Text,
-        "the old name of --trusted-ca-file with --client-cert-auth",
-    ),
-    (
-        "cert-file",
-        Kind::Text,
-        "certificate for clients, PEM; for https URLs",
-    ),
-    ("key-file", Kind::Text, "its private key, PEM"),
-    (
-        "trusted-ca-file",
-        Kind::Text,
-        "authorities of the clients' certificates, PEM; by itself it demands none",
-    ),
-    ("client-crl-file", Kind::Text, "revoked certificates of clients"),
-    (
-        "client-cert-allowed-hostname",
-        Kind::Text,
-        "names of which clients' certificates must have one",
-    ),
-    (
-        "peer-ca-file",
-        Kind::Text,
-        "the old name of --peer-trusted-ca-file with --peer-client-cert-auth",
-    ),
-    (
-        "peer-cert-file",
-        Kind::Text,
-        "certificate for the other members, PEM",
-    ),
-    ("peer-key-file", Kind::Text, "its private key, PEM"),
-    (
-        "peer-trusted-ca-file",
-        Kind::Text,
-        "authorities of the members' certificates, PEM",
-    ),
-    ("peer-crl-file", Kind::Text, "revoked certificates of members"),
-    (
-        "peer-cert-allowed-cn",
-        Kind::Text,
-        "common names of the members that are let in",
-    ),
-    (
-        "peer-cert-allowed-hostname",
-        Kind::Text,
-        "names of which members' certificates must have one",
-    ),
-    (
-        "cipher-suites",
-        Kind::Text,
-        "cipher suites of both ports, by the names of IANA (all safe ones)",
-    ),
-    ("tls-min-version", Kind::Text, "TLS1.2 or TLS1.3, of 3.5 (TLS1.2)"),
-    ("tls-max-version", Kind::Text, "TLS1.2 or TLS1.3, of 3.5 (TLS1.3)"),
-    (
-        "client-cert-auth",
-        Kind::Bool,
-        "demand a certificate of --trusted-ca-file from every client",
-    ),
-    (
-        "auto-tls",
-        Kind::Bool,
-        "serve clients with a certificate that the member makes for itself",
-    ),
-    (
-        "peer-client-cert-auth",
-        Kind::Bool,
-        "demand a certificate of --peer-trusted-ca-file from every member",
-    ),
-    (
-        "peer-auto-tls",
-        Kind::Bool,
-        "speak to the other members with certificates of their own making",
-    ),
-    (
-        "client-cert-allowed-cn",
-        Kind::Text,
-        "common names of the clients that are let in",
-    ),
-    (
-        "experimental-peer-skip-client-san-verification",
-        Kind::Bool,
-        "let members call from addresses that their certificates do not name",
     ),
     (
         "enable-pprof",
@@ -467,5 +382,5 @@ pub(super) const FLAGS: &[(&str, Kind, &str)] = &[
 /// The flags that do something, for the help.
 pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> {
     let flags = FLAGS.iter().filter(|(_, _, help)| !help.is_empty());
-    flags.map(|(name, _, help)| (*name, *help))
+    flags.map(|(name, _, help)| (name.as_str(), help.as_str()))
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Known, Loader};
+use super::{FileVariables, Loader};
 use crate::error::Result;
 use crate::merge;
 use crate::tree::{Map, Node, Value};
@@ -16,7 +16,7 @@ type Link = (Option<PathBuf>, String);
 
 impl Loader<'_> {
     /// The services of a file with all that they extend.
-    pub(super) fn extended(&mut self, services: &Map, known: &Known) -> Result<Map> {
+    pub(super) fn extended(&mut self, services: &Map, known: &FileVariables) -> Result<Map> {
         let mut all = Map::new();
         for (name, node) in services {
             let mut links = vec![(None, name.clone())];
@@ -29,7 +29,7 @@ impl Loader<'_> {
         &mut self,
         service: &Node,
         services: &Map,
-        known: &Known,
+        known: &FileVariables,
         links: &mut Vec<Link>,
     ) -> Result<Node> {
         let Some(extends) = service.get("extends").filter(|node| node.value != Value::Null) else {
@@ -70,7 +70,13 @@ impl Loader<'_> {
     }
 
     /// Services of another file, whose relative paths begin in its own folder.
-    fn services_of(&mut self, file: &Path, extends: &Node, path: &str, known: &Known) -> Result<Arc<Map>> {
+    fn services_of(
+        &mut self,
+        file: &Path,
+        extends: &Node,
+        path: &str,
+        known: &FileVariables,
+    ) -> Result<Arc<Map>> {
         if let Some(services) = self.others.get(file) {
             return Ok(services.clone());
         }
@@ -78,9 +84,15 @@ impl Loader<'_> {
             let file = self.shown(file);
             return Err(extends.wrong(format!("{path}: there is no file {file}")));
         }
-        let tree = self.parse(file)?;
         let early = self.early.clone();
-        let mut top = self.formed(tree, file.parent().unwrap_or(file), known)?;
+        let mut top = Map::new();
+        for tree in self.parse(file)? {
+            merge::maps(
+                &mut top,
+                self.formed(tree, file.parent().unwrap_or(file), known)?,
+                "",
+            );
+        }
         // Its services are none of the project.
         self.early = early;
         let services = top.remove("services").map(|node| node.value);

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Known, Loader};
+use super::{FileVariables, Loader};
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::paths::Base;
@@ -20,7 +20,7 @@ impl Loader<'_> {
         node: Node,
         top: &mut Map,
         base: &Path,
-        known: &Known,
+        known: &FileVariables,
         open: &mut Vec<PathBuf>,
     ) -> Result<()> {
         let items = match node.value {
@@ -45,7 +45,7 @@ impl Loader<'_> {
         mut item: Node,
         top: &mut Map,
         base: &Base,
-        known: &Known,
+        known: &FileVariables,
         open: &mut Vec<PathBuf>,
     ) -> Result<()> {
         let place = item.place.clone();
@@ -72,15 +72,14 @@ impl Loader<'_> {
         let directory = directory
             .or_else(|| first.parent().map(Path::to_owned))
             .unwrap_or_default();
-        let own = self.variables(&directory, &env_files)?;
-        let known = known.before(own);
+        let known = self.variables(&directory, &env_files, known)?;
         let mut trees = Vec::new();
         for file in &files {
             if !self.is_there(file) {
                 let file = self.shown(file);
                 return Err(place.wrong(format!("include: there is no file {file}")));
             }
-            trees.push(self.parse(file)?);
+            trees.extend(self.parse(file)?);
         }
         open.push(first);
         let mut brought = self.join(trees, &directory, &known, open)?;

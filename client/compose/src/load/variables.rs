@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use super::{Around, Loader};
 use crate::dotenv;
 use crate::error::{Place, Result};
+use crate::fields::truth;
+use crate::paths::plain;
 
 /// Variables of files; those of the environment count before them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Known(BTreeMap<String, String>);
+pub(crate) struct FileVariables(BTreeMap<String, String>);
 
-impl Known {
+impl FileVariables {
     pub(crate) fn get(&self, around: &dyn Around, name: &str) -> Option<String> {
         around.variable(name).or_else(|| self.0.get(name).cloned())
     }
@@ -20,25 +22,24 @@ impl Known {
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.0.insert(name.to_owned(), value.to_owned());
     }
-
-    /// These, and where they say nothing those of `others`.
-    pub(super) fn before(&self, others: Self) -> Self {
-        let mut all = others.0;
-        all.extend(self.0.clone());
-        Self(all)
-    }
 }
 
 impl Loader<'_> {
-    /// The variables of these files, or of the `.env` in the folder, which need not be there.
-    pub(super) fn variables(&self, folder: &Path, files: &[PathBuf]) -> Result<Known> {
+    /// What is known, and where that says nothing the variables of these files, or of the `.env` in the folder, which need not
+    /// be there.
+    pub(super) fn variables(
+        &self,
+        folder: &Path,
+        files: &[PathBuf],
+        known: &FileVariables,
+    ) -> Result<FileVariables> {
         let usual = [folder.join(".env")];
-        let (files, needed) = if files.is_empty() {
-            (&usual[..], false)
-        } else {
-            (files, true)
+        let (files, needed) = match files {
+            [] if self.is_usual_off() => (files, false),
+            [] => (&usual[..], false),
+            files => (files, true),
         };
-        let mut known = Known::default();
+        let mut found = BTreeMap::new();
         for file in files {
             let name = self.shown(file);
             let text = match self.around.read(file) {
@@ -52,13 +53,21 @@ impl Loader<'_> {
                 }
             };
             let lookup = |name: &str| known.get(self.around, name);
-            let found = dotenv::parse(&name, &text, &lookup, self.notes)?;
-            for (name, value) in found {
-                if let Some(value) = value {
-                    known.set(&name, &value);
-                }
-            }
+            dotenv::parse(&name, &text, &lookup, &mut found, self.notes)?;
         }
-        Ok(known)
+        found.extend(known.0.clone());
+        Ok(FileVariables(found))
+    }
+
+    /// The files that `COMPOSE_ENV_FILES` names, where no flag does.
+    pub(super) fn env_files(&self, current: &Path) -> Vec<PathBuf> {
+        let files = self.around.variable("COMPOSE_ENV_FILES").unwrap_or_default();
+        let files = files.split(',').map(str::trim).filter(|file| !file.is_empty());
+        files.map(|file| plain(&current.join(file))).collect()
+    }
+
+    fn is_usual_off(&self) -> bool {
+        let off = self.around.variable("COMPOSE_DISABLE_ENV_FILE");
+        off.is_some_and(|text| text == "1" || truth(&text) == Some(true))
     }
 }

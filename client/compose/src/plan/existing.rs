@@ -260,7 +260,7 @@ impl Plan {
                 .collect(),
             Some(Images::Local) => {
                 let local = |service: &&crate::service::Service| {
-                    let usual = project.map(|project| format!("{}-{}", project.name, service.name));
+                    let usual = project.map(|project| project.name_of_image(service));
                     service.build.is_some() && usual.as_ref() == Some(&service.image)
                 };
                 services()

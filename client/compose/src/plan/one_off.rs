@@ -79,7 +79,11 @@ impl Project {
             }
         });
         let name = wanted.name.clone();
-        let name = name.unwrap_or_else(|| format!("{}-{}-run-{}", self.name, service.name, wanted.slug));
+        let between = self.separator;
+        let name = name.unwrap_or_else(|| {
+            let parts = [self.name.as_str(), &service.name, "run", &wanted.slug];
+            parts.join(between.to_string().as_str())
+        });
         change_config(&mut request, &wanted);
         change_host(&mut request, &wanted)?;
         if !wanted.aliases {

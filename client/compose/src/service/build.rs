@@ -8,7 +8,7 @@ use crate::project::{Content, Context};
 use crate::tree::Node;
 
 /// How an image is built.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Build {
     /// The folder, as a whole path.
     pub context: String,
@@ -17,7 +17,7 @@ pub struct Build {
     /// The text of a Dockerfile, in the place of a file.
     pub inline: Option<String>,
     /// Values of `ARG`.
-    pub arguments: BTreeMap<String, Option<String>>,
+    pub arguments: BTreeMap<String, String>,
     /// Labels of the image.
     pub labels: BTreeMap<String, String>,
     /// The stage that is wanted.
@@ -36,23 +36,33 @@ pub struct Build {
     pub platform: Option<String>,
     /// What `RUN --mount=type=secret` finds.
     pub secrets: Vec<BuildSecret>,
+    /// Further folders and images by name: a whole path, `docker-image://IMAGE` or `service:NAME`.
+    pub contexts: BTreeMap<String, String>,
 }
 
 /// A text that a build may read and no layer keeps.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct BuildSecret {
     /// Its name in the Dockerfile.
     pub id: String,
-    /// The file that it is in.
-    pub file: String,
+    /// What is in it.
+    pub text: SecretText,
 }
 
+/// Where the text of such a secret comes from.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+pub enum SecretText {
+    /// A file, by its whole path.
+    File(String),
+    /// The text itself, out of a variable or the compose file.
+    Here(String),
+}
+
+/// What begins a context that is the image of another service.
+pub const OF_SERVICE: &str = "service:";
+
 /// Keys that mean something and are not served.
-const REFUSED: [(&str, &str); 8] = [
-    (
-        "additional_contexts",
-        "further folders and images by name (additional_contexts)",
-    ),
+const REFUSED: [(&str, &str); 7] = [
     ("ssh", "keys of ssh (ssh)"),
     ("privileged", "commands with all rights (privileged)"),
     ("entitlements", "rights of commands (entitlements)"),
@@ -79,13 +89,19 @@ impl Build {
                 fields.path
             )));
         }
+        let known = |name: &str| context.known.get(context.around, name);
+        let arguments = fields.pairs("args")?.into_iter();
         let build = Self {
             context: fields
                 .text("context")?
                 .unwrap_or_else(|| context.directory.to_string_lossy().into_owned()),
             dockerfile: fields.text("dockerfile")?,
             inline: fields.text("dockerfile_inline")?,
-            arguments: fields.pairs("args")?,
+            // A name alone has the value that it has here.
+            arguments: arguments
+                .filter_map(|(name, value)| Some((value.or_else(|| known(&name))?, name)))
+                .map(|(value, name)| (name, value))
+                .collect(),
             labels: fields.named("labels")?,
             target: fields.text("target")?,
             network: fields.text("network")?,
@@ -95,7 +111,21 @@ impl Build {
             pull: fields.flag("pull")?,
             platform: platforms.into_iter().next(),
             secrets: secrets(&mut fields, context)?,
+            contexts: fields.named("additional_contexts")?,
         };
+        let of_services = build
+            .contexts
+            .values()
+            .filter_map(|text| text.strip_prefix(OF_SERVICE));
+        for name in of_services {
+            if !context.services.contains(name) {
+                let what = format!(
+                    "{}.additional_contexts: there is no service {name:?}",
+                    fields.path
+                );
+                return Err(fields.place.wrong(what));
+            }
+        }
         fields.end();
         Ok(Some(build))
     }
@@ -109,19 +139,19 @@ fn secrets(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<BuildSe
             .or_else(|| item.get("source")?.as_text())
             .unwrap_or_default();
         let id = item.get("target").and_then(Node::as_text).unwrap_or(source);
-        match context.secrets.get(source) {
-            Some(Content::File(file)) => Ok(BuildSecret {
-                id: id.to_owned(),
-                file: file.clone(),
-            }),
-            Some(Content::Text(_)) => Err(item.wrong(format!(
-                "{path}: {source:?}: not supported: a secret of a build that is no file"
-            ))),
-            Some(Content::Missing(why)) => Err(item.wrong(format!("{path}: {source:?}: {why}"))),
-            None => Err(item.wrong(format!(
-                "{path}: there is no {source:?} under secrets: at the top"
-            ))),
-        }
+        let text = match context.secrets.get(source) {
+            Some(Content::File(file)) => SecretText::File(file.clone()),
+            Some(Content::Text(text)) => SecretText::Here(text.clone()),
+            Some(Content::Missing(why)) => return Err(item.wrong(format!("{path}: {source:?}: {why}"))),
+            None => {
+                let what = format!("{path}: there is no {source:?} under secrets: at the top");
+                return Err(item.wrong(what));
+            }
+        };
+        Ok(BuildSecret {
+            id: id.to_owned(),
+            text,
+        })
     };
     fields.list("secrets")?.into_iter().map(secret).collect()
 }

@@ -8,6 +8,7 @@ use berth_wire::docker::{ContainerConfig, HealthConfig, Words};
 use crate::dotenv::{self, Variable};
 use crate::error::{Place, Result};
 use crate::fields::Fields;
+use crate::interpolate::Variables;
 use crate::project::Context;
 use crate::tree::{Node, Value};
 
@@ -62,22 +63,45 @@ fn words(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     }
 }
 
-/// Files first, so that `environment` counts before them; a name alone has the value that it has here.
+/// Files first, so that `environment` counts before them. A name alone has the value that it has here; without one it takes
+/// the variable of the image away.
 fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
-    let mut all: BTreeMap<String, Option<String>> = BTreeMap::new();
-    for item in fields.list("env_file")? {
-        all.extend(env_file(fields, item, context)?);
-    }
-    all.extend(fields.pairs("environment")?);
+    let files = fields.list("env_file")?;
     let known = |name: &str| context.known.get(context.around, name);
-    let line = |(name, value): (String, Option<String>)| {
-        let value = value.or_else(|| known(&name))?;
-        Some(format!("{name}={value}"))
+    let own = fields.pairs("environment")?.into_iter();
+    let own: BTreeMap<String, Option<String>> = own
+        .map(|(name, value)| {
+            let value = value.or_else(|| known(&name));
+            (name, value)
+        })
+        .collect();
+    let valued = own.iter();
+    let mut found = valued
+        .filter_map(|(name, value)| Some((name.clone(), value.clone()?)))
+        .collect();
+    let lookup = |name: &str| known(name).or_else(|| own.get(name)?.clone());
+    for item in files {
+        env_file(fields, item, context, &lookup, &mut found)?;
+    }
+    let mut all: BTreeMap<String, Option<String>> = found
+        .into_iter()
+        .map(|(name, value)| (name, Some(value)))
+        .collect();
+    all.extend(own);
+    let line = |(name, value): (String, Option<String>)| match value {
+        Some(value) => format!("{name}={value}"),
+        None => name,
     };
-    Ok(all.into_iter().filter_map(line).collect())
+    Ok(all.into_iter().map(line).collect())
 }
 
-fn env_file(fields: &Fields<'_>, item: Node, context: &Context<'_>) -> Result<Vec<Variable>> {
+fn env_file(
+    fields: &Fields<'_>,
+    item: Node,
+    context: &Context<'_>,
+    variables: Variables<'_>,
+    found: &mut BTreeMap<String, String>,
+) -> Result<()> {
     let place = item.place.clone();
     let path = format!("{}.env_file", fields.path);
     let mut file = fields.another(item, &path)?;
@@ -90,12 +114,14 @@ fn env_file(fields: &Fields<'_>, item: Node, context: &Context<'_>) -> Result<Ve
     };
     file.end();
     match context.around.read(Path::new(&name)) {
-        Ok(text) if raw => Ok(dotenv::parse_raw(&text)),
-        Ok(text) => {
-            let lookup = |name: &str| context.known.get(context.around, name);
-            dotenv::parse(&name.into(), &text, &lookup, context.notes)
+        Ok(text) if raw => {
+            let value = |(name, value): Variable| Some((value.or_else(|| variables(&name))?, name));
+            let lines = dotenv::parse_raw(&text).into_iter().filter_map(value);
+            found.extend(lines.map(|(value, name)| (name, value)));
+            Ok(())
         }
-        Err(error) if !required && error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Ok(text) => dotenv::parse(&name.into(), &text, variables, found, context.notes),
+        Err(error) if !required && error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(place.wrong(format!("{path}: {name}: {error}"))),
     }
 }
@@ -106,8 +132,7 @@ fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<Str
     for (name, place) in fields.items("label_file")? {
         let text = context.around.read(Path::new(&name));
         let text = text.map_err(|error| place.wrong(format!("{path}: {name}: {error}")))?;
-        let found = dotenv::parse_raw(&text).into_iter();
-        all.extend(found.map(|(name, value)| (name, value.unwrap_or_default())));
+        dotenv::parse(&name.into(), &text, &|_| None, &mut all, context.notes)?;
     }
     let place = fields.place_of("labels");
     all.extend(fields.named("labels")?);

@@ -39,15 +39,11 @@ pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Dep
         ])?;
         blkio.end();
     }
-    let policy = fields.parsed("restart", restart)?;
-    let deployed = match fields.below("deploy")? {
-        Some(deploy) => self::deploy(deploy, host)?,
-        None => Deployed::default(),
-    };
-    if let Some(policy) = policy {
-        host.restart_policy = policy;
+    host.restart_policy = fields.parsed("restart", restart)?.unwrap_or_default();
+    match fields.below("deploy")? {
+        Some(deploy) => self::deploy(deploy, host),
+        None => Ok(Deployed::default()),
     }
-    Ok(deployed)
 }
 
 fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<Deployed> {
@@ -78,12 +74,15 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<Deployed> {
     if let Some(mut policy) = fields.below("restart_policy")? {
         let condition = policy.text("condition")?;
         let name = match condition.as_deref() {
-            None | Some("any") => "always",
+            None | Some("any" | "always") => "always",
             Some("on-failure") => "on-failure",
-            Some("none") => "no",
+            Some("unless-stopped") => "unless-stopped",
+            Some("none" | "no") => "no",
             Some(other) => {
                 let path = &policy.path;
-                let what = format!("{path}.condition: {other:?}: it must be none, on-failure or any");
+                let what = format!(
+                    "{path}.condition: {other:?}: it must be none, on-failure, unless-stopped or any"
+                );
                 return Err(policy.place.wrong(what));
             }
         };
@@ -104,6 +103,9 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<Deployed> {
 
 fn restart(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
     let wrong = "it must be no, always, unless-stopped or on-failure[:N]";
+    if text.is_empty() {
+        return Ok(RestartPolicy::default());
+    }
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let name = if name == "false" { "no" } else { name };
     let count = count

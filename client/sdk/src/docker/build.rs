@@ -16,7 +16,7 @@ use crate::transport::Call;
 pub struct BuildOptions {
     /// Where the Dockerfile is in the archive.
     pub dockerfile: String,
-    /// What the image is to be called.
+    /// Name of the image.
     pub names: Vec<String>,
     /// Values of `ARG`; without one it is as if it was not named.
     pub arguments: BTreeMap<String, Option<String>>,

@@ -197,18 +197,31 @@ impl EngineClient {
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
-        let mut query = Query::new();
-        query.pair("fromSrc", "-");
-        query.optional("repo", options.reference.as_deref());
-        query.optional("message", options.message.as_deref());
-        for change in &options.changes {
-            query.pair("changes", change);
-        }
-        let call = Call::new(Method::POST, query.onto(&format!("{API}/images/create")));
-        let answer = self.send_archive(call, archive).await?;
+        let answer = self.send_archive(import_from("-", options), archive).await?;
         refuse(&self.transport, &answer)?;
         imported(&self.transport, &answer)
     }
+
+    /// The same of an archive on a web server, which the engine fetches itself.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn import_url(&self, url: &str, options: &ImportOptions) -> Result<String, SdkError> {
+        let response = self.stream(import_from(url, options)).await?;
+        let answer = self.transport.collect(response).await?;
+        imported(&self.transport, &answer)
+    }
+}
+
+fn import_from(source: &str, options: &ImportOptions) -> Call {
+    let mut query = Query::new();
+    query.pair("fromSrc", source);
+    query.optional("repo", options.reference.as_deref());
+    query.optional("message", options.message.as_deref());
+    for change in &options.changes {
+        query.pair("changes", change);
+    }
+    Call::new(Method::POST, query.onto(&format!("{API}/images/create")))
 }
 
 /// The name of a repository, and the tag or digest behind it.

@@ -1,12 +1,14 @@
 //! A request to the keys API in parts, in the form in which etcd's own client sends it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use http::Method;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
-use super::{EtcdClient, FORM, FORM_TYPE, KeyAnswer, Outgoing, PATH};
+use super::{EtcdClient, FORM, FORM_TYPE, KeyAnswer, Outgoing, PATH, no_leader};
 use crate::error::SdkError;
+use crate::transport::Answer;
 
 /// What etcd's client leaves as it is in a path.
 const GO_PATH: &AsciiSet = &PATH
@@ -47,6 +49,12 @@ impl Failures {
     #[must_use]
     pub fn refusal(&self) -> Option<&SdkError> {
         self.errors.last().filter(|error| error.store_code().is_some())
+    }
+
+    /// Whether the same request may work later: no member refused it, each was away or could not serve yet.
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        self.errors.iter().all(SdkError::may_pass)
     }
 
     /// All of them as one error.
@@ -248,8 +256,32 @@ impl EtcdClient {
             let answer = self.attempt(&outgoing).await?;
             // A server that ends a wait without an event wants to be asked again.
             if !(waits && answer.status.is_success() && answer.body.is_empty()) {
-                return self.understand(&answer).map_err(Failures::from);
+                let understood = self.understand(&answer).map_err(Failures::from);
+                self.pass_over(&answer);
+                return understood;
             }
+        }
+    }
+
+    /// A request in one's own words, as [`EtcdClient::raw`] sends it.
+    ///
+    /// # Errors
+    /// One error for each member tried.
+    pub async fn request(&self, method: Method, path: &str) -> Result<Answer, Failures> {
+        let outgoing = Outgoing {
+            method: &method,
+            path,
+            body: None,
+        };
+        let answer = self.attempt(&outgoing).await?;
+        self.pass_over(&answer);
+        Ok(answer)
+    }
+
+    /// A member that cannot serve is not the first to be asked next time: the others may have a leader.
+    fn pass_over(&self, answer: &Answer) {
+        if no_leader(answer.status) {
+            self.preferred.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

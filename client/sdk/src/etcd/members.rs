@@ -131,6 +131,33 @@ impl EtcdClient {
         }
     }
 
+    /// The id of the cluster to which the member at `endpoint` belongs; none if it does not tell. Without an endpoint it is that of
+    /// the member that answers all other requests.
+    ///
+    /// # Errors
+    /// No answer.
+    pub async fn cluster_id(&self, endpoint: Option<&Endpoint>) -> Result<Option<String>, SdkError> {
+        let path = "/v2/members";
+        let answer = match endpoint {
+            // An observer is shown what the caller asks, and this is beside it.
+            None => {
+                let quiet = Self {
+                    observer: None,
+                    ..self.clone()
+                };
+                quiet.raw(Method::GET, path, None).await?
+            }
+            Some(endpoint) => {
+                let member = Transport::new(endpoint.clone()).with_tls(self.tls.clone());
+                member
+                    .send(Call::new(Method::GET, path).within(self.limit))
+                    .await?
+            }
+        };
+        let id = answer.headers.get("x-etcd-cluster-id");
+        Ok(id.and_then(|id| id.to_str().ok()).map(str::to_owned))
+    }
+
     async fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<T, MembersError> {
         let answer = self.change(&Method::GET, path, None).await?;
         self.document(&answer)

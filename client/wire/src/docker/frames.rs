@@ -90,6 +90,20 @@ pub fn encode_frame(stream: Stream, payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
+/// How many of these bytes are whole frames; what follows them is one that is still on its way.
+#[must_use]
+pub fn whole_frames(bytes: &[u8]) -> usize {
+    let mut end = 0;
+    while let Some((header, rest)) = bytes[end..].split_first_chunk::<HEADER>() {
+        let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
+        if rest.len() < length {
+            break;
+        }
+        end += HEADER + length;
+    }
+    end
+}
+
 /// Cuts received bytes into frames, whatever pieces they come in.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
@@ -157,6 +171,8 @@ mod tests {
         encode_frame(Stream::Stderr, b"", &mut bytes);
         encode_frame(Stream::Stderr, b"oops", &mut bytes);
         for cut in 0..=bytes.len() {
+            let whole = [14, 22, 34].into_iter().rfind(|end| *end <= cut);
+            assert_eq!(whole_frames(&bytes[..cut]), whole.unwrap_or(0));
             let mut decoder = FrameDecoder::new();
             let mut seen = Vec::new();
             for part in [&bytes[..cut], &bytes[cut..]] {

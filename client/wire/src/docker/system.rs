@@ -119,11 +119,12 @@ document! {
         pub path: String,
     }
 
-    /// The state of swarm mode, always inactive.
+    /// The state of swarm mode.
     pub struct SwarmInfo {
         #[serde(rename = "NodeID")]
         pub node_id: String,
         pub local_node_state: String,
+        pub control_available: bool,
     }
 
     /// The answer of requests that make one thing.

@@ -8,8 +8,8 @@ use std::path::Path;
 use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
-use crate::grpc::{Code, Status};
 use crate::proto::session::Stat;
+use berth_grpc::{Code, Status};
 
 /// Archives are made of these.
 const BLOCK: u64 = 512;
@@ -44,6 +44,22 @@ impl Stat {
 
     pub(super) fn length(&self) -> u64 {
         u64::try_from(self.size).unwrap_or(0)
+    }
+
+    /// The same in a directory. A further name of a file says where that is, a symbolic link where it leads from its own place.
+    pub(super) fn below(mut self, directory: &str) -> Self {
+        if directory.is_empty() {
+            return self;
+        }
+        let within = |path: &[u8]| {
+            let path = path.strip_prefix(b"/").unwrap_or(path);
+            [directory.as_bytes(), b"/", path].concat()
+        };
+        self.path = within(&self.path);
+        if self.mode & KINDS == 0 && !self.link.is_empty() {
+            self.link = within(&self.link);
+        }
+        self
     }
 
     fn permissions(&self) -> u32 {
@@ -235,6 +251,18 @@ mod tests {
         ];
         let wanted = wanted.map(|(path, mode, text, link)| (path, mode, text.to_owned(), link));
         assert_eq!(Vec::from_iter(entries), wanted);
+    }
+
+    #[test]
+    fn files_in_a_directory() {
+        for (mode, link, wanted) in [(0o644, "", ""), (0o644, "b", "d/0/b"), (LINK | 0o777, "b", "b")] {
+            let below = stat("a", mode, 0, link).below("d/0");
+            assert_eq!(
+                (below.path.as_slice(), below.link.as_slice()),
+                (&b"d/0/a"[..], wanted.as_bytes())
+            );
+        }
+        assert_eq!(stat("a", 0o644, 0, "").below("").path, b"a");
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::caller::Talk;
-use crate::grpc::{Code, Status};
 use crate::proto::session::{DATA, ERROR, FINISH, Packet, REQUEST, STAT, Stat};
+use berth_grpc::{Code, Status};
 
 /// Bytes of files that are asked for ahead; one that is longer comes alone.
 const AHEAD: u64 = 8 << 20;

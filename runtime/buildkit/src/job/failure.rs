@@ -1,10 +1,12 @@
 //! Failures as BuildKit's clients show them: with the lines of the Dockerfile around it.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use berth_engine::{BuildFailure, BuildRequest, Failure};
 use serde_json::json;
 
-use crate::grpc::{Code, Status, base64};
-use crate::proto::errors::Any;
+use berth_grpc::Any;
+use berth_grpc::{Code, Status};
 
 /// What clients know a place in a file by.
 const SOURCE: &str = "github.com/moby/buildkit/errdefs.Source+json";
@@ -42,6 +44,8 @@ impl Source {
             BuildFailure::Step { line, .. } => (Some(*line), failure.to_string()),
             BuildFailure::Dockerfile(_, error) => (Some(error.line), failure.to_string()),
             BuildFailure::NoDockerfile(_)
+            | BuildFailure::DirectoryForDockerfile(_)
+            | BuildFailure::Ignore(..)
             | BuildFailure::Frontend(_)
             | BuildFailure::NoTarget(_)
             | BuildFailure::UnusedArguments(_) => (None, failure.to_string()),
@@ -56,7 +60,7 @@ impl Source {
     fn place(&self, line: usize, text: &str) -> Any {
         let position = json!({ "line": line });
         let place = json!({
-            "info": { "filename": self.name, "data": base64(text.as_bytes()), "language": "Dockerfile" },
+            "info": { "filename": self.name, "data": BASE64_STANDARD.encode(text.as_bytes()), "language": "Dockerfile" },
             "ranges": [{ "start": position, "end": position }],
         });
         Any {

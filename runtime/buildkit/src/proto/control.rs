@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::Timestamp;
+use super::{Empty, Timestamp};
 
 /// One who builds.
 #[derive(Clone, PartialEq, Message)]
@@ -79,11 +79,14 @@ pub(crate) struct SolveRequest {
     pub(crate) exporters: Vec<Exporter>,
 }
 
-/// `pb.Definition`: a graph of operations, of which only the presence is read.
+/// `pb.Definition`: a graph of operations.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Definition {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub(crate) operations: Vec<Vec<u8>>,
+    /// By the digest of the operation. Clients want them to be there, whatever they say.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub(crate) details: BTreeMap<String, Empty>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::{Message, Oneof};
 
 use super::control::{Definition, WorkerRecord};
-use super::errors::RpcStatus;
+use berth_grpc::RpcStatus;
 
 /// `moby.buildkit.v1.apicaps.APICap`.
 #[derive(Clone, PartialEq, Message)]
@@ -64,6 +64,9 @@ pub(crate) enum Made {
 pub(crate) struct Reference {
     #[prost(string, tag = "1")]
     pub(crate) id: String,
+    /// By this the client gives it to another build.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) definition: Option<Definition>,
 }
 
 #[derive(Clone, PartialEq, Message)]

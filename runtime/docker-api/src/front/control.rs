@@ -27,6 +27,8 @@ pub(super) const REQUEST: &[u8] = b"request";
 pub(super) const READY: &[u8] = b"ready";
 /// What the files of TLS hold; comes with a stream that it is on.
 pub(super) const KEYS: &[u8] = b"keys";
+/// Somebody has deleted the unix socket; comes with a new one.
+pub(super) const SOCKET: &[u8] = b"socket";
 /// The engine ends.
 pub(super) const STOP: &[u8] = b"stop";
 

@@ -108,6 +108,7 @@ async fn answer(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
     let (turn, turned) = oneshot::channel::<Box<dyn Duplex>>();
     let extensions = request.extensions_mut();
     extensions.insert(hangup.clone());
+    extensions.insert(writer.room());
     extensions.insert(UpgradedStream::new(turned));
     let (complete, completed) = oneshot::channel();
     {

@@ -36,6 +36,8 @@ const PIECES: usize = 2;
 #[derive(Debug)]
 pub(super) struct Forward {
     control: Arc<Control>,
+    /// Each connection that has become a stream has a copy.
+    talk: mpsc::Sender<()>,
 }
 
 /// Ends the sending of a body together with its request.
@@ -51,8 +53,9 @@ impl Drop for Upload {
 }
 
 impl Forward {
-    pub(super) fn new(control: Arc<Control>) -> Self {
-        Self { control }
+    /// `talk` is closed when all is said.
+    pub(super) fn new(control: Arc<Control>, talk: mpsc::Sender<()>) -> Self {
+        Self { control, talk }
     }
 
     /// Hands over one request. Fails when the engine breaks off before it has answered.
@@ -95,7 +98,11 @@ impl Forward {
                 (None, Some(task)) => task.await.map_err(io::Error::other)??,
                 (None, None) => return Err(io::ErrorKind::InvalidData.into()),
             };
-            tokio::spawn(converse(on_upgrade, reader, writer));
+            let talk = self.talk.clone();
+            tokio::spawn(async move {
+                converse(on_upgrade, reader, writer).await;
+                drop(talk);
+            });
             let mut response = reply.into_response(AnyBody::empty())?;
             let reason = ReasonPhrase::from_static(b"UPGRADED");
             response.extensions_mut().insert(reason);

@@ -10,13 +10,14 @@ use berth_wire::failure::chain;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 
-use super::control::{self, Control, KEYS, MAX_DESCRIPTORS, MAX_SETTINGS, READY, STOP};
+use super::control::{self, Control, KEYS, MAX_DESCRIPTORS, MAX_SETTINGS, READY, SOCKET, STOP};
 use super::{Forward, VERSION, certificates};
 use crate::config::{FrontUser, TlsFiles};
 use crate::error::DaemonError;
-use crate::socket::{self, MAX_CONNECTIONS, TcpPorts};
+use crate::socket::{self, DRAIN_TIMEOUT, MAX_CONNECTIONS, TcpPorts};
 use crate::tls::Tls;
 
 /// Descriptors of one connection: itself, the one that is watched, and both ends of its request's stream.
@@ -133,9 +134,13 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
         .map_err(failed)?;
     let (stop, stopped) = watch::channel(false);
     control.send(READY, &[]).await.map_err(failed)?;
-    let service = Arc::new(Forward::new(Arc::clone(&control)));
-    tokio::spawn(obey(control, stop, tls));
-    socket::serve(unix, tcp, service, stopped).await;
+    let (talk, mut silence) = mpsc::channel(1);
+    let service = Arc::new(Forward::new(Arc::clone(&control), talk));
+    let (renew, renewed) = mpsc::channel(1);
+    tokio::spawn(obey(control, stop, renew, tls));
+    socket::serve((unix, renewed), tcp, service, stopped).await;
+    // What the engine has said last is on its way to attached clients.
+    drop(timeout(DRAIN_TIMEOUT, silence.recv()).await);
     Ok(())
 }
 
@@ -149,7 +154,12 @@ async fn first_certificates(control: &Control, files: &TlsFiles) -> Result<Tls, 
 }
 
 /// Ends as the engine says, and at once when the engine is gone: nobody could answer any more.
-async fn obey(control: Arc<Control>, stop: watch::Sender<bool>, tls: Option<(Tls, TlsFiles)>) {
+async fn obey(
+    control: Arc<Control>,
+    stop: watch::Sender<bool>,
+    renew_socket: mpsc::Sender<UnixListener>,
+    tls: Option<(Tls, TlsFiles)>,
+) {
     loop {
         match control.receive().await {
             Ok((message, _)) if message == STOP => {
@@ -158,6 +168,13 @@ async fn obey(control: Arc<Control>, stop: watch::Sender<bool>, tls: Option<(Tls
             Ok((message, descriptors)) if message == KEYS => {
                 if let Some((tls, files)) = &tls {
                     renew(tls, descriptors, files).await;
+                }
+            }
+            Ok((message, descriptors)) if message == SOCKET => {
+                let sockets = descriptors.into_iter().map(StdUnixListener::from);
+                for listener in sockets.filter_map(|socket| UnixListener::from_std(socket).ok()) {
+                    // Nobody serves any more when the front is about to end.
+                    drop(renew_socket.send(listener).await);
                 }
             }
             Ok((message, _)) if !message.is_empty() => tracing::debug!("an unknown word of the engine"),

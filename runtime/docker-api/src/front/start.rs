@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::UnixListener;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::control::{self, Control, MAX_DESCRIPTORS, STOP};
+use super::control::{self, Control, MAX_DESCRIPTORS, SOCKET, STOP};
 use super::process::Settings;
 use super::{FRONT_MODE, certificates, stderr};
 use crate::config::{FrontUser, TlsFiles};
@@ -95,6 +95,7 @@ impl FrontProcess {
     pub(crate) async fn attend(
         mut self,
         api: Arc<Api>,
+        renewed: mpsc::Receiver<UnixListener>,
         mut stop: watch::Receiver<bool>,
         ready: oneshot::Sender<()>,
         lost: watch::Sender<bool>,
@@ -108,9 +109,11 @@ impl FrontProcess {
             }
             std::future::pending::<()>().await;
         };
+        let handing = hand_over(&self.control, renewed);
         let mut served = pin!(super::serve(Arc::clone(&self.control), api, ready));
         tokio::select! {
             () = sending => {}
+            () = handing => {}
             () = served.as_mut() => {
                 tracing::error!("the process that clients talk to has ended: so does the engine");
                 lost.send_replace(true);
@@ -137,6 +140,20 @@ impl FrontProcess {
             drop(timeout(END_TIME, stderr).await);
         }
     }
+}
+
+/// Gives new listeners of the unix socket to the front, as long as there is one.
+async fn hand_over(control: &Control, mut renewed: mpsc::Receiver<UnixListener>) {
+    while let Some(listener) = renewed.recv().await {
+        let sent = match listener.into_std() {
+            Ok(listener) => control.send(SOCKET, &[listener.as_fd()]).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = sent {
+            tracing::error!(%error, "the front did not get the new socket");
+        }
+    }
+    std::future::pending().await
 }
 
 /// Waits until the front takes connections.

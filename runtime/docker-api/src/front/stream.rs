@@ -12,6 +12,8 @@ use rustix::net::{RecvFlags, SendFlags, Shutdown, recv, send, shutdown};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::UnixStream;
 
+use crate::http::SendRoom;
+
 /// Both directions; a clone is the same stream, and it is closed with its last clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Stream(Arc<UnixStream>);
@@ -23,6 +25,10 @@ impl Stream {
         rustix::io::ioctl_fionbio(&socket, true)?;
         let stream = UnixStream::from_std(StdStream::from(socket))?;
         Ok(Self(Arc::new(stream)))
+    }
+
+    pub(super) fn room(&self) -> SendRoom {
+        SendRoom::of(Arc::clone(&self.0))
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_engine::{DifferenceKind, Files};
+use berth_engine::{DifferenceKind, Files, Patience};
 use berth_wire::docker::FileChange;
 use futures_util::stream;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -14,7 +14,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::params::Params;
-use super::transfer::{self, Hangup, PieceSender};
+use super::transfer::{Hangup, PieceSender};
 use super::{Api, ApiResult, body, empty, json};
 use crate::error::Failure;
 
@@ -40,23 +40,24 @@ pub(crate) async fn stat(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
 }
 
 pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: Hangup) -> ApiResult {
-    let place = transfer::place(api).await?;
+    let place = api.transfers.take().await?;
     let (files, path) = named(api, id, params).await?;
     let header = stat_header(&files, path).await?;
     let path = path.to_owned();
-    let mut response = archive(place, hangup, move |writer| files.pack(&path, writer));
+    let patience = files.patience(&api.transfers);
+    let mut response = archive((place, patience), hangup, move |writer| files.pack(&path, writer));
     response.headers_mut().insert(STAT, header);
     Ok(response)
 }
 
 pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Request<Body>) -> ApiResult {
-    let place = transfer::place(api).await?;
+    let place = api.transfers.take().await?;
     let (files, path) = named(api, id, params).await?;
     files.check_writable(path)?;
     let keep_files = params.flag("noOverwriteDirNonDir");
     let own = params.flag("copyUIDGID");
     let path = path.to_owned();
-    let reader = body::reader(request);
+    let reader = body::reader(request, files.patience(&api.transfers));
     let done = tokio::task::spawn_blocking(move || {
         let done = files.extract(&path, reader, keep_files, own);
         drop(place);
@@ -67,10 +68,12 @@ pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Requ
 }
 
 pub(crate) async fn export(api: &Arc<Api>, id: &str, hangup: Hangup) -> ApiResult {
-    let place = transfer::place(api).await?;
+    let place = api.transfers.take().await?;
     // Once the answer has begun no failure can be told.
-    let export = api.engine.containers().files(id).await?.export().await?;
-    let mut response = archive(place, hangup, move |writer| export.write(writer));
+    let files = api.engine.containers().files(id).await?;
+    let patience = files.patience(&api.transfers);
+    let export = files.export().await?;
+    let mut response = archive((place, patience), hangup, move |writer| export.write(writer));
     let kind = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     Ok(response)
@@ -122,16 +125,16 @@ async fn stat_header(files: &Files, path: &str) -> Result<HeaderValue, Failure> 
 }
 
 /// A body that is written by a thread which may block. An archive that cannot be finished ends without its end, so that
-/// the client notices; one that takes nothing for too long is cut off.
+/// the client notices.
 pub(super) fn archive(
-    place: OwnedSemaphorePermit,
+    (place, patience): (OwnedSemaphorePermit, Patience),
     hangup: Hangup,
     work: impl FnOnce(&mut dyn Write) -> Result<(), berth_engine::Failure> + Send + 'static,
 ) -> Response<Body> {
     let (sender, pieces) = mpsc::channel(PIECES);
     tokio::task::spawn_blocking(move || {
         let failed = sender.clone();
-        let sender = PieceSender::new(sender, transfer::IDLE);
+        let sender = PieceSender::new(sender, patience);
         let mut writer = io::BufWriter::with_capacity(PIECE, sender);
         let written = work(&mut writer).and_then(|()| Ok(writer.flush()?));
         if let Err(error) = written {

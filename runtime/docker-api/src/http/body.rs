@@ -1,17 +1,19 @@
 //! Request bodies: small JSON documents as a whole, archives as a stream for a blocking reader.
 
+use std::io;
+
 use axum::body::Body;
-use berth_engine::Pieces;
+use berth_engine::{Patience, Pieces};
 use bytes::{Bytes, BytesMut};
 use http::{Request, header};
+use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::transfer;
 use crate::error::Failure;
 
-/// The largest JSON document: a create request may carry a whole seccomp profile. Longer ones are refused.
-const MAX_JSON: usize = 4 * 1024 * 1024;
+/// The largest JSON document: a create request may carry a whole seccomp profile, or all ports there are. Longer ones are refused.
+const MAX_JSON: usize = 16 * 1024 * 1024;
 
 /// Pieces of an upload between the socket and the extractor; then the client waits.
 const PIECES: usize = 16;
@@ -20,7 +22,7 @@ const PIECES: usize = 16;
 pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
     let mut body = request.into_body();
     let mut bytes = BytesMut::new();
-    while let Some(frame) = transfer::frame(&mut body, transfer::IDLE).await {
+    while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Failure::Body(error.to_string()))?;
         let Some(piece) = frame.data_ref() else {
             continue;
@@ -44,14 +46,20 @@ pub(crate) async fn json<T: DeserializeOwned>(request: Request<Body>) -> Result<
     Ok(serde_json::from_slice(&bytes(request).await?)?)
 }
 
-/// The body for a blocking reader.
-pub(crate) fn reader(request: Request<Body>) -> Pieces {
+/// The body for a blocking reader, which waits for its client.
+pub(crate) fn reader(request: Request<Body>, patience: Patience) -> Pieces {
     let (sender, pieces) = mpsc::channel(PIECES);
     let mut body = request.into_body();
     tokio::spawn(async move {
-        while let Some(frame) = transfer::frame(&mut body, transfer::IDLE).await {
-            let piece = match frame {
-                Ok(frame) => frame.into_data().map_err(|_| ()),
+        loop {
+            let frame = tokio::select! {
+                frame = patience.wait(body.frame()) => frame,
+                () = sender.closed() => return,
+            };
+            let gone = |error| io::Error::new(io::ErrorKind::UnexpectedEof, error);
+            let piece = match frame.and_then(|frame| frame.transpose().map_err(gone)) {
+                Ok(Some(frame)) => frame.into_data(),
+                Ok(None) => return,
                 Err(error) => return drop(sender.send(Err(error)).await),
             };
             // Trailers say nothing here; a reader that stopped early wants no more.

@@ -1,5 +1,6 @@
 //! build: an image of a Dockerfile, told in the words that clients look for.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -14,7 +15,7 @@ use super::create::check_platform;
 use super::params::Params;
 use super::progress::{EVENTS, said, short, told};
 use super::registry::pull_lines;
-use super::{Api, ApiResult, body, buildkit, transfer};
+use super::{Api, ApiResult, buildkit, transfer};
 use crate::error::Failure;
 
 /// Who asks which registry, as clients send it.
@@ -36,8 +37,7 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body
         return Err(Failure::Unsupported("a build from the files of another host"));
     }
     let is_quiet = params.flag("q");
-    let place = transfer::place(api).await?;
-    let context = transfer::Placed::new(body::reader(request), place);
+    let context = transfer::placed(api, request).await?;
     let (sender, events) = mpsc::channel(EVENTS);
     let engine = api.engine.clone();
     let work = async move { engine.images().build(build, context, sender).await };
@@ -72,11 +72,14 @@ fn request_of(params: &Params, headers: &HeaderMap) -> Result<BuildRequest, Fail
         no_cache: params.flag("nocache"),
         pull: params.flag("pull"),
         host_config: host_config(params)?,
-        credentials: named_from_header::<Credentials>(header(REGISTRIES))?,
+        // What cannot be read says that nobody has logged in.
+        credentials: named_from_header::<Credentials>(header(REGISTRIES)).unwrap_or_default(),
         secrets: named_from_header::<String>(secrets)?
             .into_iter()
             .map(|(id, secret)| (id, secret.into_bytes()))
             .collect(),
+        // Our own client says them in the archive.
+        contexts: BTreeMap::new(),
     })
 }
 

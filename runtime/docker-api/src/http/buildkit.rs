@@ -7,6 +7,7 @@ use axum::body::Body;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use berth_buildkit::News;
+pub(crate) use berth_buildkit::SESSION;
 use berth_engine::BuildRequest;
 use berth_wire::docker::ProgressMessage;
 use http::{Request, header};
@@ -19,9 +20,6 @@ use super::progress::{EVENTS, failed, said, told};
 use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
-
-/// Under which name a build finds the connection on which its client answers.
-pub(crate) const SESSION: &str = "x-docker-expose-session-uuid";
 
 /// What a request of the first builder's says when BuildKit is meant.
 pub(super) const VERSION: &str = "2";
@@ -96,9 +94,13 @@ where
     }
     let place = take_place(api)?;
     let upgrade = Upgrade::of(&mut request);
+    let mut stop = api.stop.subscribe();
     tokio::spawn(async move {
         match upgrade.connection().await {
-            Ok(connection) => work(connection).await,
+            Ok(connection) => tokio::select! {
+                () = work(connection) => {}
+                _ = stop.wait_for(|stop| *stop) => {}
+            },
             Err(error) => tracing::debug!(%error, "a client left before its build began"),
         }
         drop(place);

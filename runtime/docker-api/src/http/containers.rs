@@ -241,12 +241,17 @@ fn selects(filters: &Filters, container: &Container, images: &ImageNames) -> boo
         && filters.any("is-task", |task| task == "false")
 }
 
-/// Whether it has a volume, by its name, or anything at a place.
+/// Whether it has a volume, by its name, a path of the host, or anything at a place.
 fn sees(filters: &Filters, container: &Container, volumes: Volumes<'_>) -> bool {
     filters.values("volume").is_none()
         || documents::points(container, volumes).iter().any(|point| {
             filters.any("volume", |wanted| {
-                *wanted == point.name || *wanted == point.destination
+                let source = if point.name.is_empty() {
+                    &point.source
+                } else {
+                    &point.name
+                };
+                wanted == source || *wanted == point.destination
             })
         })
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use berth_engine::is_own_platform;
 use berth_wire::docker::{ContainerConfig, CreateRequest, CreateResponse};
 use http::{Request, StatusCode};
 
@@ -32,12 +33,7 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
 
 /// Only this host's own platform can be had.
 pub(super) fn check_platform(platform: &str) -> Result<(), Failure> {
-    let own = [
-        String::new(),
-        "linux".to_owned(),
-        format!("linux/{}", super::system::architecture()),
-    ];
-    if own.iter().any(|own| own == platform) {
+    if is_own_platform(platform) {
         return Ok(());
     }
     Err(Failure::BadParameter {

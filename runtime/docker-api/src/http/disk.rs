@@ -25,7 +25,7 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
         *layers.entry(layer).or_default() += 1;
     }
     let images = listed.iter().map(|image| {
-        let mut row = super::images::summary(image, image.names.iter().cloned().collect());
+        let mut row = super::images::summary(image, image.names.clone(), image.digests.clone());
         row.containers = users.get(image.id.as_str()).copied().unwrap_or_default();
         // Only whole images share here: a layer is one image's or several's.
         let shared = image.layers.iter().all(|layer| layers[layer.as_str()] > 1);

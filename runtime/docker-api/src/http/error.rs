@@ -6,6 +6,7 @@ use berth_engine::{
 };
 use berth_exec::ExecError;
 use berth_wire::docker::ErrorBody;
+use berth_wire::failure::explained;
 use http::{HeaderValue, Response, StatusCode, header};
 
 use crate::error::Failure;
@@ -20,7 +21,7 @@ pub(crate) fn response(failure: &Failure) -> Response<Body> {
         return plain(status, failure.to_string());
     }
     let body = serde_json::to_vec(&ErrorBody {
-        message: failure.to_string(),
+        message: explained(failure.to_string()),
     })
     .unwrap_or_default();
     let mut response = Response::new(Body::from(body));
@@ -53,6 +54,7 @@ fn status(failure: &Failure) -> StatusCode {
         | Failure::WebSocket
         | Failure::NoStream
         | Failure::SeveralUntil
+        | Failure::SinceAfterUntil { .. }
         | Failure::BadParameter { .. }
         | Failure::Filter(_)
         | Failure::ContentType(_)
@@ -127,6 +129,7 @@ fn engine_status(failure: &EngineFailure) -> StatusCode {
         | EngineFailure::NotPaused { .. }
         | EngineFailure::FreezeFailed { .. }
         | EngineFailure::EraseFailed { .. }
+        | EngineFailure::Stuck { .. }
         | EngineFailure::Exec(_)
         | EngineFailure::Record(_)
         | EngineFailure::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,

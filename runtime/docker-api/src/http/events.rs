@@ -1,6 +1,7 @@
 //! events: what happened, and what happens.
 
-use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +10,12 @@ use berth_engine::clock;
 use berth_wire::docker::EventMessage;
 use bytes::Bytes;
 use http::{HeaderValue, Response, header};
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::mpsc;
 
 use super::logs::{moment, streamed};
 use super::params::Params;
 use super::{Api, ApiResult};
+use crate::error::Failure;
 use crate::filters::Filters;
 
 /// The filters of the stream.
@@ -30,30 +32,32 @@ const FILTERS: [&str; 10] = [
     "volume",
 ];
 
-/// Lines waiting for a slow listener before its place in the broadcast begins to lag.
+/// Lines on their way to a listener; then its events wait where they are.
 const LINES: usize = 64;
+
+type Lines = mpsc::Sender<io::Result<Bytes>>;
 
 pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &FILTERS)?;
-    let since = moment(params, "since")?;
-    let until = moment(params, "until")?;
-    let (kept, receiver) = api.engine.events().subscribe();
-    let (sender, lines) = mpsc::channel::<Result<Bytes, Infallible>>(LINES);
+    let since = limit(params, "since")?;
+    let until = limit(params, "until")?;
+    if since.zip(until).is_some_and(|(since, until)| until < since) {
+        return Err(Failure::SinceAfterUntil {
+            since: params.text("since").to_owned(),
+            until: params.text("until").to_owned(),
+        });
+    }
+    let wanted = move |event: &EventMessage| {
+        until.is_none_or(|until| event.time_nano <= until) && selects(&filters, event)
+    };
+    let (mut kept, news) = api.engine.events().subscribe(Box::new(wanted));
+    // Whoever names no time wants to hear of what happens from now on.
+    let first = since.or(until.map(|_| 0)).unwrap_or(i64::MAX);
+    kept.retain(|event| event.time_nano >= first);
+    let (sender, lines) = mpsc::channel(LINES);
     tokio::spawn(async move {
-        let wanted = |event: &EventMessage| {
-            until.is_none_or(|until| event.time_nano <= until) && selects(&filters, event)
-        };
-        for event in kept
-            .iter()
-            .filter(|event| since.is_some_and(|since| event.time_nano >= since))
-        {
-            if wanted(event) && !send(&sender, event).await {
-                return;
-            }
-        }
         tokio::select! {
-            () = follow(receiver, &sender, wanted) => {}
-            () = passed(until) => {}
+            () = tell(kept, news, passed(until), &sender) => {}
             () = sender.closed() => {}
         }
     });
@@ -64,25 +68,56 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     Ok::<Response<Body>, _>(response)
 }
 
-async fn follow(
-    mut receiver: broadcast::Receiver<Arc<EventMessage>>,
-    sender: &mpsc::Sender<Result<Bytes, Infallible>>,
-    wanted: impl Fn(&EventMessage) -> bool,
-) {
-    // A listener that lags is cut off: it would not know what it missed.
-    while let Ok(event) = receiver.recv().await {
-        if wanted(&event) && !send(sender, &event).await {
-            return;
-        }
+/// A time that limits the events. Unlike that of logs, 0 is one.
+fn limit(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
+    match params.text(name) {
+        "0" => Ok(Some(0)),
+        _ => moment(params, name),
     }
 }
 
-async fn send(sender: &mpsc::Sender<Result<Bytes, Infallible>>, event: &EventMessage) -> bool {
-    let Ok(mut line) = serde_json::to_vec(event) else {
-        return false;
-    };
-    line.push(b'\n');
-    sender.send(Ok(line.into())).await.is_ok()
+/// Tells of all events until the time is over, and breaks off behind them when some are missing.
+async fn tell(
+    kept: Vec<Arc<EventMessage>>,
+    mut news: mpsc::Receiver<Arc<EventMessage>>,
+    passed: impl Future<Output = ()>,
+    lines: &Lines,
+) {
+    for event in kept {
+        if !send(lines, &event).await {
+            return;
+        }
+    }
+    let mut passed = pin!(passed);
+    let mut is_over = false;
+    loop {
+        let event = tokio::select! {
+            biased;
+            event = news.recv() => event,
+            () = &mut passed, if !is_over => {
+                // Those that wait are from before.
+                is_over = true;
+                news.close();
+                continue;
+            }
+        };
+        let Some(event) = event else { break };
+        if !send(lines, &event).await {
+            return;
+        }
+    }
+    if !is_over {
+        let missing = io::Error::other("events are missing: they were not read for too long");
+        drop(lines.send(Err(missing)).await);
+    }
+}
+
+async fn send(lines: &Lines, event: &EventMessage) -> bool {
+    let line = serde_json::to_vec(event).map(|mut line| {
+        line.push(b'\n');
+        line.into()
+    });
+    lines.send(line.map_err(io::Error::other)).await.is_ok()
 }
 
 /// Returns when the moment is over; never without one.
@@ -151,5 +186,35 @@ mod tests {
         ] {
             assert!(!check(filters), "{filters}");
         }
+    }
+
+    /// The ids of the events that a client gets which reads late, and whether its stream breaks off.
+    async fn read_late(count: usize, is_slow: bool, passed: impl Future<Output = ()>) -> (usize, bool) {
+        let (sender, news) = mpsc::channel(count);
+        for _ in 0..count {
+            sender.try_send(Arc::new(EventMessage::default())).unwrap();
+        }
+        let _sender = Some(sender).filter(|_| !is_slow);
+        let (lines, mut read) = mpsc::channel(LINES);
+        let reading = async {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let mut got = 0;
+            while let Some(line) = read.recv().await {
+                match line {
+                    Ok(_) => got += 1,
+                    Err(_) => return (got, true),
+                }
+            }
+            (got, false)
+        };
+        let telling = async move { tell(Vec::new(), news, passed, &lines).await };
+        tokio::join!(telling, reading).1
+    }
+
+    #[tokio::test]
+    async fn a_late_reader_gets_all_or_an_error() {
+        assert_eq!(read_late(10 * LINES, false, async {}).await, (10 * LINES, false));
+        let never = std::future::pending();
+        assert_eq!(read_late(10 * LINES, true, never).await, (10 * LINES, true));
     }
 }

@@ -12,7 +12,7 @@ use super::archive::archive;
 use super::params::Params;
 use super::progress::{EVENTS, short, status, told};
 use super::transfer::{self, Hangup};
-use super::{Api, ApiResult, body};
+use super::{Api, ApiResult};
 use crate::error::Failure;
 
 /// What is told of an archive that comes in.
@@ -28,16 +28,17 @@ pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: Hangup) -> 
             value: String::new(),
         });
     }
-    let place = transfer::place(api).await?;
+    let place = api.transfers.take().await?;
     // Once the answer has begun no failure can be told.
     let saving = api.engine.images().saving(names).await?;
-    Ok(archive(place, hangup, move |writer| Ok(saving.write(writer)?)))
+    let with = (place, api.transfers.patience());
+    Ok(archive(with, hangup, move |writer| Ok(saving.write(writer)?)))
 }
 
 pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    let is_quiet = params.flag("quiet");
-    let place = transfer::place(api).await?;
-    let archive = transfer::Placed::new(body::reader(request), place);
+    // Clients that do not ask for news leave after the head of the answer: the image has to be there by then.
+    let is_quiet = params.given("quiet").is_none() || params.flag("quiet");
+    let archive = transfer::placed(api, request).await?;
     let (sender, events) = mpsc::channel(EVENTS);
     let engine = api.engine.clone();
     let work = async move {

@@ -1,19 +1,17 @@
 //! exec: another process in a running container, made, started and looked at.
 
-use std::io;
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::BegunExec;
-use berth_wire::docker::{DetachKeys, ExecConfig, ExecStart, IdResponse, Stream, encode_frame};
-use bytes::Bytes;
+use berth_engine::{Attached, BegunExec};
+use berth_wire::docker::{DetachKeys, ExecConfig, ExecStart, IdResponse};
+use futures_util::FutureExt as _;
 use http::{Request, StatusCode, header};
-use tokio::net::UnixStream;
-use tokio::sync::mpsc;
 
-use super::attach::{Session, respond, switching, take_place};
+use super::attach::{respond, switching, take_place};
 use super::params::Params;
 use super::resize::size;
+use super::session::{Framing, Input, Output, Session};
 use super::upgrade::Upgrade;
 use super::{Api, ApiResult, body, empty, json};
 use crate::documents;
@@ -43,14 +41,17 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     } else {
         Some(begun.attach(raw).await?)
     };
+    let framing = if raw { Framing::Plain } else { Framing::Framed };
+    let output = Output::new(api, &begun.found().exec.container_id, framing);
     if let (Some(on_upgrade), false) = (on_upgrade, detach) {
         tokio::spawn(async move {
+            let room = on_upgrade.room();
             // The answer goes out first: output that comes with it is lost on clients that read too much (docker-py).
             let connection = on_upgrade.connection().await;
-            let session = launch(begun, live, detach, raw).await;
+            let session = launch(begun, live, output).await;
             match (session, connection) {
                 // A client that goes away in the middle is no failure of anybody's.
-                (Ok(Some(session)), Ok(connection)) => drop(session.run(connection).await),
+                (Ok(Some(session)), Ok(connection)) => drop(session.run(connection, &room).await),
                 (Ok(_), Err(error)) => tracing::debug!(%error, "a client left before its exec began"),
                 (Err(error), _) => tracing::debug!(%error, "an exec did not begin"),
                 (Ok(None), Ok(_)) => {}
@@ -60,7 +61,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
         return Ok(switching());
     }
     // On its own: what has begun comes to its end, also without its client.
-    let running = tokio::spawn(launch(begun, live, detach, raw));
+    let running = tokio::spawn(launch(begun, live, output));
     let session = running.await.map_err(|_| Failure::Stopping)??;
     match (session, place) {
         (Some(session), Some(place)) => Ok(respond(session, None, place)),
@@ -68,52 +69,37 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     }
 }
 
-/// Starts it. A client that waits for its output gets the reason of a failure as output, as Docker does.
+/// Starts it. A client that waits for its output gets the reason of a failure as output, as Docker does; nobody waits for one
+/// that is detached.
 async fn launch(
     begun: BegunExec,
-    live: Option<UnixStream>,
-    detach: bool,
-    raw: bool,
+    live: Option<Attached>,
+    mut output: Output,
 ) -> Result<Option<Session>, Failure> {
     let found = begun.found().clone();
     let config = &found.exec.config;
     let launched = begun.launch().await;
-    let mut session = Session {
-        replay: None,
-        live,
-        stdin: config.attach_stdin,
-        close_stdin: !config.tty,
-        detach: config
-            .tty
-            .then(|| DetachKeys::parse(&config.detach_keys))
-            .transpose()?,
-        ended: Some(found.state.clone()),
+    let Some(live) = live else {
+        launched?;
+        return Ok(None);
     };
-    match launched {
-        Ok(()) if detach => Ok(None),
-        Ok(()) => Ok(Some(session)),
-        Err(failure) if detach => Err(failure.into()),
-        Err(failure) => {
-            let text = format!("{failure}\r\n");
-            session.live = None;
-            session.replay = Some(message(&text, raw));
-            Ok(Some(session))
-        }
+    let keys = config.tty.then(|| DetachKeys::parse(&config.detach_keys));
+    let mut state = found.state;
+    let ended = async move { drop(state.wait_for(|state| !state.running).await) };
+    output.ended = Some(ended.boxed().shared());
+    if let Err(failure) = launched {
+        output.say(&format!("{failure}\r\n"));
+        return Ok(Some(Session { output, input: None }));
     }
-}
-
-/// One piece of output.
-fn message(text: &str, raw: bool) -> mpsc::Receiver<io::Result<Bytes>> {
-    let mut bytes = Vec::new();
-    if raw {
-        bytes.extend_from_slice(text.as_bytes());
-    } else {
-        encode_frame(Stream::Stdout, text.as_bytes(), &mut bytes);
-    }
-    let (sender, receiver) = mpsc::channel(1);
-    // There is room for one.
-    let _ = sender.try_send(Ok(bytes.into()));
-    receiver
+    let (live, process) = live.into_split();
+    output.live = Some(live);
+    let input = Some(Input {
+        process,
+        is_wanted: config.attach_stdin,
+        ends_process: !config.tty,
+        detach: keys.transpose()?,
+    });
+    Ok(Some(Session { output, input }))
 }
 
 pub(crate) async fn inspect(api: &Arc<Api>, id: &str) -> ApiResult {

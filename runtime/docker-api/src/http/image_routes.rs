@@ -27,7 +27,7 @@ pub(super) async fn answer(
         ("GET", [name @ .., "history"]) if !name.is_empty() => images::history(api, &name.join("/")).await,
         ("POST", [name @ .., "tag"]) if !name.is_empty() => images::tag(api, &name.join("/"), params).await,
         ("POST", [name @ .., "push"]) if !name.is_empty() => {
-            registry::push(api, &name.join("/"), params, request.headers()).await
+            registry::push(api, &name.join("/"), params, request).await
         }
         ("DELETE", name) if !name.is_empty() => images::remove(api, &name.join("/"), params).await,
         (method, rest) => Err(unsupported(method, &[&["images"], rest].concat())),

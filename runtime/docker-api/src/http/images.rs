@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Image, Removal, Removed, clock, with_tag};
+use berth_engine::{Image, Import, Removal, Removed, clock, platform, with_tag};
 use berth_wire::docker::{
     GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary,
     ProgressMessage, RootFs,
 };
 use http::{Request, Response, StatusCode};
+use tokio::sync::mpsc;
 
 use super::params::Params;
-use super::{Api, ApiResult, body, empty, json, registry, transfer};
+use super::progress::{EVENTS, status, told};
+use super::{Api, ApiResult, empty, json, registry, transfer};
 use crate::documents;
 use crate::error::Failure;
 use crate::filters::{Filters, glob_matches};
 
-const LIST_FILTERS: [&str; 5] = ["before", "dangling", "label", "reference", "since"];
+const LIST_FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
@@ -33,6 +35,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         None => Ok(None),
     };
     let (since, before) = (limit("since")?, limit("before")?);
+    let until = earliest(&filters)?;
     let parents = api.engine.images().parents().await?;
     let with_children: BTreeSet<&String> = parents.values().collect();
     // What others were made of and nobody calls by a name.
@@ -42,9 +45,12 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .filter(|image| params.flag("all") || !between(image))
         .filter(|image| since.is_none_or(|since| created(image) > since))
         .filter(|image| before.is_none_or(|before| created(image) < before))
+        .filter(|image| until.is_none_or(|until| created(image) < until))
         .filter(|image| {
-            filters.any("dangling", |dangling| {
-                (dangling == "true" || dangling == "1") == is_dangling(image)
+            // One that a registry has named by its digest counts as either.
+            filters.any("dangling", |dangling| match dangling.as_str() {
+                "true" | "1" => image.names.is_empty(),
+                _ => !is_dangling(image),
             })
         })
         .filter(|image| filters.labels(&image.config.labels))
@@ -53,15 +59,25 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
                 filters.any("reference", |pattern| name_matches(pattern, name))
                     && pattern.is_none_or(|pattern| name_matches(pattern, name))
             };
-            let shown: BTreeSet<String> = image.names.iter().filter(wanted).cloned().collect();
-            let hidden = shown.is_empty() && (pattern.is_some() || filters.values("reference").is_some());
-            (!hidden).then(|| ImageSummary {
+            let names: Vec<String> = image.names.iter().filter(wanted).cloned().collect();
+            let digests: Vec<String> = image.digests.iter().filter(wanted).cloned().collect();
+            let is_named = !names.is_empty() || !digests.is_empty();
+            let is_asked_for = pattern.is_some() || filters.values("reference").is_some();
+            (is_named || !is_asked_for).then(|| ImageSummary {
                 parent_id: parents.get(&image.id).cloned().unwrap_or_default(),
-                ..summary(image, shown)
+                ..summary(image, names, digests)
             })
         })
         .collect();
     json(StatusCode::OK, &rows)
+}
+
+/// The moment before which images must have been made that are wanted.
+fn earliest(filters: &Filters) -> Result<Option<i64>, Failure> {
+    let texts = filters.values("until").into_iter().flatten();
+    let moments =
+        texts.map(|text| clock::parse_since(text, clock::now()).ok_or_else(|| Failure::Time(text.clone())));
+    Ok(moments.collect::<Result<Vec<_>, _>>()?.into_iter().min())
 }
 
 /// Nobody calls it by a name.
@@ -69,13 +85,13 @@ pub(super) fn is_dangling(image: &Image) -> bool {
     image.names.is_empty() && image.digests.is_empty()
 }
 
-/// A pattern matches the whole name or the name without its tag.
+/// A pattern matches the whole name or the name without its tag or digest.
 fn name_matches(pattern: &str, name: &str) -> bool {
-    let repository = name.rsplit_once(':').map_or(name, |(repository, _)| repository);
-    let last = repository.rsplit('/').next().unwrap_or(repository);
-    [name, repository, last]
-        .iter()
-        .any(|form| glob_matches(pattern, form))
+    let repository = match name.split_once('@') {
+        Some((repository, _)) => repository,
+        None => name.rsplit_once(':').map_or(name, |(repository, _)| repository),
+    };
+    [name, repository].iter().any(|form| glob_matches(pattern, form))
 }
 
 fn is_meant(image: &Image, reference: &str) -> bool {
@@ -96,19 +112,12 @@ fn size(image: &Image) -> i64 {
     i64::try_from(image.size).unwrap_or(i64::MAX)
 }
 
-pub(super) fn summary(image: &Image, names: BTreeSet<String>) -> ImageSummary {
-    let none = |names: Vec<String>, none: &str| {
-        if names.is_empty() {
-            vec![none.to_owned()]
-        } else {
-            names
-        }
-    };
-    let names: Vec<String> = names.into_iter().collect();
+/// An image under some of its names.
+pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -> ImageSummary {
     let (tags, digests) = if is_dangling(image) {
-        (none(names, "<none>:<none>"), none(Vec::new(), "<none>@<none>"))
+        (vec!["<none>:<none>".to_owned()], vec!["<none>@<none>".to_owned()])
     } else {
-        (names, image.digests.clone())
+        (names, digests)
     };
     ImageSummary {
         id: image.id.clone(),
@@ -127,6 +136,7 @@ pub(super) fn summary(image: &Image, names: BTreeSet<String>) -> ImageSummary {
 pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
     let image = api.engine.images().find(reference).await?;
     let parents = api.engine.images().parents().await?;
+    let named_at = api.engine.images().named_at(&image.id).await?;
     let document = ImageInspect {
         id: image.id.clone(),
         repo_tags: image.names.clone(),
@@ -153,7 +163,7 @@ pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
             layers: image.layers.clone(),
         },
         metadata: ImageMetadata {
-            last_tag_time: clock::NEVER.to_owned(),
+            last_tag_time: clock::render(named_at),
         },
         ..ImageInspect::default()
     };
@@ -193,21 +203,53 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
             value: String::new(),
         }),
         ("", _) => registry::pull(api, params, request.headers()).await,
-        (_, _) => Err(Failure::Unsupported("importing from a URL")),
+        (source, _) => import_url(api, params, source).await,
     }
 }
 
-async fn import(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    let reference = reference(params.text("repo"), params.text("tag"));
-    let changes = params.all("changes");
-    let message = match params.text("message") {
-        "" => "Imported from -".to_owned(),
-        message => message.to_owned(),
+/// What is to become of the archive from a source.
+fn wanted(params: &Params, source: &str) -> Result<Import, Failure> {
+    let text = params.text("platform");
+    // Others do not run here, whatever their processor is.
+    let platform = platform(text).filter(|platform| platform.os == "linux");
+    Ok(Import {
+        name: reference(params.text("repo"), params.text("tag")),
+        changes: params.all("changes"),
+        message: match params.text("message") {
+            "" => format!("Imported from {source}"),
+            message => message.to_owned(),
+        },
+        platform: platform.ok_or_else(|| Failure::BadParameter {
+            name: "platform",
+            value: text.to_owned(),
+        })?,
+    })
+}
+
+/// Imports an archive that the engine fetches itself.
+async fn import_url(api: &Arc<Api>, params: &Params, source: &str) -> ApiResult {
+    let url = if source.contains("://") {
+        source.to_owned()
+    } else {
+        format!("http://{source}")
     };
-    let place = transfer::place(api).await?;
-    let archive = transfer::Placed::new(body::reader(request), place);
-    let images = api.engine.images();
-    let image = images.import(archive, reference, changes, message).await?;
+    let wanted = wanted(params, &url)?;
+    let (sender, events) = mpsc::channel(EVENTS);
+    let engine = api.engine.clone();
+    let work = async move {
+        // Whoever has gone hears of nothing.
+        let _ = sender.send(format!("Downloading from {url}")).await;
+        let image = engine.images().import_url(&url, wanted).await?;
+        let _ = sender.send(image.id).await;
+        Ok(())
+    };
+    told(work, events, |text| vec![status(text)]).await
+}
+
+async fn import(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
+    let wanted = wanted(params, "-")?;
+    let archive = transfer::placed(api, request).await?;
+    let image = api.engine.images().import(archive, wanted).await?;
     let mut line = serde_json::to_vec(&ProgressMessage {
         status: Some(image.id),
         ..ProgressMessage::default()

@@ -12,12 +12,15 @@ use super::params::Params;
 use super::{Api, ApiResult, body, empty, quirks};
 use crate::error::Failure;
 
-/// From this version on a start takes no body.
+/// From this version on a start takes no configuration.
 const START_WITHOUT_BODY: u32 = 24;
+
+/// The longest body, in bytes, that says nothing; dockerd's. Many clients send `{}`.
+const NOTHING_SAID: usize = 7;
 
 pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request<Body>) -> ApiResult {
     let body = body::bytes(request).await?;
-    if !body.is_empty() {
+    if body.len() > NOTHING_SAID {
         if minor >= START_WITHOUT_BODY {
             return Err(Failure::StartWithBody);
         }
@@ -131,72 +134,7 @@ fn signal(params: &Params) -> Result<Option<i32>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
-    parse_signal(text)
-        .map(Some)
+    berth_wire::signal::number(text)
+        .map(|number| Some(i32::from(number)))
         .ok_or_else(|| Failure::BadSignal(text.to_owned()))
-}
-
-/// The number of the last real-time signal.
-const LAST_SIGNAL: i32 = 64;
-
-/// The first one that programs may use: the C library keeps two for itself.
-const FIRST_REAL_TIME: i32 = 34;
-
-/// A signal by number or by name, with or without `SIG`, in any case.
-fn parse_signal(text: &str) -> Option<i32> {
-    if let Ok(number) = text.parse::<i32>() {
-        return (1..=LAST_SIGNAL).contains(&number).then_some(number);
-    }
-    let name = text.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    if let Some(offset) = name.strip_prefix("RTMIN") {
-        return real_time(FIRST_REAL_TIME, offset, '+');
-    }
-    if let Some(offset) = name.strip_prefix("RTMAX") {
-        return real_time(LAST_SIGNAL, offset, '-');
-    }
-    format!("SIG{name}")
-        .parse::<nix::sys::signal::Signal>()
-        .ok()
-        .map(|signal| signal as i32)
-}
-
-/// A real-time signal by its distance from the first or the last.
-fn real_time(base: i32, offset: &str, sign: char) -> Option<i32> {
-    let distance = match offset.strip_prefix(sign) {
-        Some(digits) => digits.parse::<u8>().ok().map(i32::from)?,
-        None if offset.is_empty() => 0,
-        None => return None,
-    };
-    let number = if sign == '+' {
-        base + distance
-    } else {
-        base - distance
-    };
-    (FIRST_REAL_TIME..=LAST_SIGNAL)
-        .contains(&number)
-        .then_some(number)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn signals() {
-        for (text, number) in [
-            ("KILL", 9),
-            ("SIGTERM", 15),
-            ("hup", 1),
-            ("10", 10),
-            ("64", 64),
-            ("RTMIN+3", 37),
-            ("SIGRTMAX", 64),
-        ] {
-            assert_eq!(parse_signal(text), Some(number), "{text}");
-        }
-        for text in ["0", "65", "-1", "SIGFOO", "SIG", "RTMIN-1", "RTMIN+31", "RTMAX-"] {
-            assert_eq!(parse_signal(text), None, "{text}");
-        }
-    }
 }

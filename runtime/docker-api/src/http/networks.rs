@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO, clock};
+use berth_engine::{Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO, clock, pseudo};
 use berth_wire::docker::{
     IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect,
     NetworkIpam, NetworkResource, PruneNetworksResponse,
@@ -89,10 +89,7 @@ fn selects(filters: &Filters, row: &NetworkResource, used: bool) -> bool {
 }
 
 async fn inspect(api: &Arc<Api>, name: &str) -> ApiResult {
-    if let Some((name, id)) = PSEUDO
-        .into_iter()
-        .find(|(pseudo, id)| name == *pseudo || name == *id)
-    {
+    if let Some((name, id)) = pseudo(name) {
         return json(StatusCode::OK, &document_of_pseudo(name, id));
     }
     let view = api.engine.networks().find(name).await?;

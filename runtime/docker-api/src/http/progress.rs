@@ -4,6 +4,7 @@ use std::future::Future;
 
 use axum::body::Body;
 use berth_wire::docker::{ProgressError, ProgressMessage};
+use berth_wire::failure::explained;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, Response, header};
@@ -59,7 +60,7 @@ pub(super) async fn told<E: Send + 'static>(
             Ok(Err(failure)) => (failure.to_string(), exit_code(&failure)),
             Err(_) => (Failure::Stopping.to_string(), None),
         };
-        tracing::info!(failure, "an image did not come to be, or did not go");
+        tracing::info!(failure, "image operation failed");
         Some((encode(&[failed(failure, code)]), None))
     });
     let body = stream::StreamExt::chain(stream::iter([first]), rest);
@@ -86,6 +87,7 @@ fn exit_code(failure: &berth_engine::Failure) -> Option<i64> {
 }
 
 pub(super) fn failed(message: String, code: Option<i64>) -> ProgressMessage {
+    let message = explained(message);
     ProgressMessage {
         error: Some(message.clone()),
         error_detail: Some(ProgressError { code, message }),

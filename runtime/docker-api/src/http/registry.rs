@@ -13,15 +13,13 @@ use super::images::reference;
 use super::params::Params;
 use super::progress::{EVENTS, short, status, told};
 use super::{Api, ApiResult, body, json as document};
-use crate::error::Failure;
 
 /// Who asks a registry, as clients send it.
 pub(crate) const CREDENTIALS: &str = "x-registry-auth";
 
 /// Those of a request, if it has some.
-pub(super) fn credentials(headers: &HeaderMap) -> Result<Option<Credentials>, Failure> {
-    let text = headers.get(CREDENTIALS).and_then(|value| value.to_str().ok());
-    Ok(Credentials::from_header(text.unwrap_or_default())?)
+pub(super) fn credentials(headers: &HeaderMap) -> Option<Credentials> {
+    Credentials::from_header(headers.get(CREDENTIALS)?.to_str().ok()?)
 }
 
 pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
@@ -35,7 +33,7 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
         // Who names no tag means all of them.
         all_tags: tag.is_empty() && !last.contains([':', '@']),
         platform: params.text("platform").to_owned(),
-        credentials: credentials(headers)?,
+        credentials: credentials(headers),
     };
     let (sender, events) = mpsc::channel(EVENTS);
     let engine = api.engine.clone();
@@ -86,12 +84,18 @@ pub(super) fn pull_lines(event: PullEvent) -> Vec<ProgressMessage> {
     }]
 }
 
-pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, headers: &HeaderMap) -> ApiResult {
+pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: Request<Body>) -> ApiResult {
     let tag = params.text("tag");
+    let credentials = if request.headers().contains_key(CREDENTIALS) {
+        credentials(request.headers())
+    } else {
+        // There old clients have them.
+        Credentials::from_document(&body::bytes(request).await?)
+    };
     let request = PushRequest {
         reference: reference(name, tag).unwrap_or_default(),
         all_tags: tag.is_empty(),
-        credentials: credentials(headers)?,
+        credentials,
     };
     let (sender, events) = mpsc::channel(EVENTS);
     let engine = api.engine.clone();

@@ -34,7 +34,7 @@ pub(super) async fn answer(api: &Arc<Api>, params: &Params, headers: &HeaderMap)
     // Nothing is automated any more, whatever registries say.
     if wants("is-automated", false) {
         let images = api.engine.images();
-        found = images.search(term, limit, credentials(headers)?).await?;
+        found = images.search(term, limit, credentials(headers)).await?;
     }
     found.retain(|one| wants("is-official", one.is_official) && one.star_count >= least);
     for one in &mut found {

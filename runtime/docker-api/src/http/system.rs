@@ -82,7 +82,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
     let facts = api.engine.facts();
     let uname = rustix::system::uname();
     let document = SystemInfo {
-        id: api.identity.data_dir.clone(),
+        id: api.engine.id().to_owned(),
         containers: count(true) + count(false),
         containers_running: count(true) - paused,
         containers_paused: paused,
@@ -120,8 +120,14 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
         )]),
         default_runtime: "berth".to_owned(),
         swarm: SwarmInfo {
-            node_id: String::new(),
+            node_id: api
+                .hosts
+                .as_ref()
+                .and_then(|hosts| hosts.own_id())
+                .unwrap_or_default(),
+            // docker-compose 1 warns where a node is active: services would need a stack.
             local_node_state: "inactive".to_owned(),
+            control_available: api.hosts.as_ref().is_some_and(|hosts| hosts.own_id().is_some()),
         },
         live_restore_enabled: true,
         security_options: security_options(facts),

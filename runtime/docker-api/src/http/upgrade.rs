@@ -11,6 +11,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
+use super::send_room::SendRoom;
+
 /// Both directions of a connection.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
 
@@ -35,7 +37,13 @@ impl UpgradedStream {
 
 /// A connection that will be a stream once the answer has said so.
 #[derive(Debug)]
-pub(super) enum Upgrade {
+pub(super) struct Upgrade {
+    pending: Pending,
+    room: SendRoom,
+}
+
+#[derive(Debug)]
+enum Pending {
     /// Of this process.
     Own(OnUpgrade),
     /// Of another.
@@ -49,7 +57,16 @@ impl Upgrade {
             .extensions()
             .get::<UpgradedStream>()
             .and_then(UpgradedStream::take);
-        turned.map_or_else(|| Self::Own(hyper::upgrade::on(request)), Self::Other)
+        let room = request.extensions().get().cloned().unwrap_or_default();
+        Self {
+            pending: turned.map_or_else(|| Pending::Own(hyper::upgrade::on(request)), Pending::Other),
+            room,
+        }
+    }
+
+    /// Its room for what the client has not read.
+    pub(super) fn room(&self) -> SendRoom {
+        self.room.clone()
     }
 
     /// Waits for the stream.
@@ -57,9 +74,9 @@ impl Upgrade {
     /// # Errors
     /// When the client leaves before.
     pub(super) async fn connection(self) -> io::Result<Box<dyn Duplex>> {
-        Ok(match self {
-            Self::Own(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),
-            Self::Other(stream) => stream.await.map_err(io::Error::other)?,
+        Ok(match self.pending {
+            Pending::Own(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),
+            Pending::Other(stream) => stream.await.map_err(io::Error::other)?,
         })
     }
 }

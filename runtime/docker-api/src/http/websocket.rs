@@ -14,8 +14,9 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::attach::{Framing, open, switching, take_place};
+use super::attach::{open, switching, take_place};
 use super::params::Params;
+use super::session::Framing;
 use super::upgrade::{Duplex, Upgrade};
 use super::{Api, ApiResult};
 use crate::error::Failure;
@@ -66,10 +67,11 @@ pub(crate) async fn attach(
     api.engine.containers().tell_attached(&found.container);
     let on_upgrade = Upgrade::of(&mut request);
     tokio::spawn(async move {
+        let room = on_upgrade.room();
         match on_upgrade.connection().await {
             Ok(connection) => {
                 let (near, far) = tokio::io::duplex(PIECE);
-                let (mut run, mut talk) = (pin!(session.run(near)), pin!(talk(connection, far)));
+                let (mut run, mut talk) = (pin!(session.run(near, &room)), pin!(talk(connection, far)));
                 tokio::select! {
                     // What it has written last is still on its way.
                     _ = &mut run => drop(talk.await),
@@ -95,11 +97,15 @@ async fn talk(connection: Box<dyn Duplex>, bytes: DuplexStream) -> io::Result<()
     let (mut output, mut input) = tokio::io::split(bytes);
     let typed = async {
         while let Some(message) = messages.next().await {
-            match message.map_err(io::Error::other)? {
-                Message::Binary(bytes) => input.write_all(&bytes).await?,
-                Message::Text(text) => input.write_all(text.as_bytes()).await?,
+            let typed = match message.map_err(io::Error::other)? {
+                Message::Binary(bytes) => input.write_all(&bytes).await,
+                Message::Text(text) => input.write_all(text.as_bytes()).await,
                 Message::Close(_) => break,
-                Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {}
+                Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => Ok(()),
+            };
+            if typed.is_err() {
+                // The process has ended, and its last words are still on their way.
+                std::future::pending::<()>().await;
             }
         }
         Ok(())

@@ -1,10 +1,13 @@
 //! Whether a client is still there. One that has closed its sending half only may wait for its answer.
 
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
+
+use crate::http::SendRoom;
 
 /// How often is looked whether a client is still there. A silent stream keeps its place as long at most.
 const LOOK: Duration = Duration::from_secs(2);
@@ -13,7 +16,7 @@ const LOOK: Duration = Duration::from_secs(2);
 /// it answers a keep-alive probe with a reset.
 #[derive(Debug)]
 pub(super) struct DisconnectWatch {
-    stream: Option<OwnedFd>,
+    stream: Option<Arc<OwnedFd>>,
     look: Duration,
 }
 
@@ -25,9 +28,15 @@ impl DisconnectWatch {
             // Without a descriptor to spare the client is noticed when something is sent to it.
             stream: copy
                 .inspect_err(|error| tracing::debug!(%error, "a client is not watched"))
-                .ok(),
+                .ok()
+                .map(Arc::new),
             look: LOOK,
         }
+    }
+
+    /// The room of the same connection.
+    pub(super) fn room(&self) -> SendRoom {
+        self.stream.clone().map(SendRoom::of).unwrap_or_default()
     }
 
     /// Returns when the client is gone and no handler is at work: what was begun is ended, and only its answer is dropped.

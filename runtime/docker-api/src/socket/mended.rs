@@ -10,6 +10,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Room for the next piece of a request's head.
 const PIECE: usize = 4 * 1024;
 
+/// How the last answer begins before a connection becomes a stream.
+const SWITCHING: &[u8] = b"HTTP/1.1 101 ";
+
 #[derive(Debug)]
 pub(super) struct RepairedStream<S> {
     stream: S,
@@ -17,6 +20,8 @@ pub(super) struct RepairedStream<S> {
     /// What was mended and not read yet, the next bytes last.
     ready: Vec<u8>,
     given: usize,
+    /// The connection has become a stream: what is written is no answer any more.
+    is_stream: bool,
 }
 
 impl<S> RepairedStream<S> {
@@ -26,6 +31,7 @@ impl<S> RepairedStream<S> {
             lines: RequestLines::default(),
             ready: Vec::new(),
             given: 0,
+            is_stream: false,
         }
     }
 
@@ -77,8 +83,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Some(words) = with_words(bytes) else {
-            return Pin::new(&mut self.stream).poll_write(context, bytes);
+        let words = if self.is_stream { None } else { with_words(bytes) };
+        let Some(words) = words else {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
+            self.is_stream |= bytes.starts_with(SWITCHING);
+            return Poll::Ready(Ok(written));
         };
         // It is the last answer of the connection, and short: it goes out at once or not at all.
         ready!(Pin::new(&mut self.stream).poll_write(context, &words))?;
@@ -106,5 +115,29 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn refusals_get_words_and_streams_none() {
+        let refusal = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
+        let written = async |switch: &[u8]| {
+            let (near, mut far) = duplex(1024);
+            let mut stream = RepairedStream::new(near);
+            stream.write_all(switch).await.unwrap();
+            stream.write_all(refusal).await.unwrap();
+            drop(stream);
+            let mut all = Vec::new();
+            far.read_to_end(&mut all).await.unwrap();
+            all.split_off(switch.len())
+        };
+        assert!(written(b"").await.ends_with(b"400 Bad Request"));
+        assert_eq!(written(b"HTTP/1.1 101 UPGRADED\r\n\r\n").await, refusal);
     }
 }

@@ -4,12 +4,15 @@ mod disk;
 mod drain;
 mod exec;
 mod figures;
+mod found;
 mod freeze;
 mod images;
+mod interpreter;
 mod launch;
 mod layers;
 mod mounts;
 mod networks;
+mod overdue;
 mod ports;
 mod probe;
 mod reach;
@@ -25,10 +28,10 @@ use berth_exec::{Attach, ExecError, Exit, Launcher, Users};
 use berth_images::ImageStore;
 use berth_plan::{Facts, Given, Network, PlanError, Spec};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig};
-use tokio::net::UnixStream;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, watch};
 
+use crate::host::attached::Attached;
 use crate::host::directories::{Directories, Paths};
 use crate::host::dns::Resolvers;
 use crate::host::logs::{LogTarget, send_all};
@@ -50,7 +53,7 @@ pub(crate) use mounts::InitProgram;
 pub(crate) use ports::ChosenPorts;
 pub(crate) use probe::DueProbe;
 
-/// How long a record may wait for the next one, if the next engine finds out anyway what is in it.
+/// How long what has happened to containers may wait for an answer that needs a flush, too.
 const RECORDS_MAY_WAIT: Duration = Duration::from_millis(100);
 
 /// How long a container that is started again stays registered where it was.
@@ -154,6 +157,13 @@ impl Actions {
             host_config.blkio_weight = 0;
             warnings.push(NO_IO_WEIGHT.to_owned());
         }
+        let unknown = berth_plan::unknown_calls(&spec, &facts);
+        if !unknown.is_empty() {
+            let names = unknown.join(", ");
+            warnings.push(format!(
+                "the seccomp profile forbids system calls that nobody knows, so it has no effect on them: {names}"
+            ));
+        }
         Ok(Resolved {
             spec,
             config,
@@ -239,14 +249,10 @@ impl Actions {
     }
 
     /// A live connection to the container's input and output.
-    pub(crate) async fn attach(&self, id: &str, attach: Attach) -> Result<UnixStream, Failure> {
+    pub(crate) async fn attach(&self, id: &str, attach: Attach) -> Result<Attached, Failure> {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        let fd = self
-            .blocking(move || shared.launcher.attach(&id, attach))
-            .await??;
-        let stream = std::os::unix::net::UnixStream::from(fd);
-        stream.set_nonblocking(true)?;
-        Ok(UnixStream::from_std(stream)?)
+        let attached = self.blocking(move || shared.launcher.attach(&id, attach));
+        Ok(Attached::new(attached.await??)?)
     }
 
     /// Has the keeper forget what has ended, or what nobody will ask for when it has.

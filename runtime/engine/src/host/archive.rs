@@ -9,16 +9,19 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use berth_exec::{FileType, Look, Root};
-use berth_images::{Extract, Ids, Manner};
-use berth_plan::{MountSource, UserMount};
+use berth_images::{Extract, Ids, PackMode};
+use berth_plan::OWN_FILES;
 use berth_wire::docker::PathStat;
 
 use crate::host::actions::Actions;
-use crate::host::random::new_id;
+use crate::host::mounted::{below, holding};
 use crate::host::views::View;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
+
+/// A directory of the engine, with the files there that a container sees: where it sees them, and their names.
+type OwnFiles = (Root, Vec<(String, &'static str)>);
 
 /// A container whose files somebody looks at: it is neither started nor removed meanwhile.
 #[derive(Debug)]
@@ -46,6 +49,9 @@ pub(crate) struct PathInContainer {
     container: String,
     /// The container's users, if they are not the host's.
     ids: Option<Ids>,
+    /// Where the engine keeps files that the container sees below this path, and those files by their paths below it. Those of one
+    /// that runs are mounted in it.
+    own: Option<(Root, Vec<(String, &'static str)>)>,
 }
 
 impl Actions {
@@ -54,11 +60,26 @@ impl Actions {
         let container = &looked.container;
         let (path, follow, shown) = read(asked);
         let parent = path.parent().unwrap_or(&path).to_owned();
+        let mut own = if container.run.status == Status::Running {
+            None
+        } else {
+            self.own_files(container, &path)?
+        };
+        let itself = own.as_ref().and_then(|(_, files)| match files.as_slice() {
+            [(below, name)] if below.is_empty() => Some(*name),
+            _ => None,
+        });
         let mount = holding(container, &path).filter(|_| container.run.status != Status::Running);
-        let found = mount.map(|mount| self.below(mount, &path)).transpose()?;
-        let (root, path) = match found.flatten() {
-            Some((root, rest)) => (Arc::new(root), rest),
-            None => (self.root_of(looked)?, path),
+        let (root, path) = match itself.and_then(|name| Some((own.take()?.0, Path::new("/").join(name)))) {
+            Some((root, path)) => (Arc::new(root), path),
+            None => match mount
+                .map(|mount| below(&self.shared.volumes, mount, &path))
+                .transpose()?
+                .flatten()
+            {
+                Some((root, rest)) => (Arc::new(root), rest),
+                None => (self.root_of(looked)?, path),
+            },
         };
         Ok(PathInContainer {
             root,
@@ -69,27 +90,28 @@ impl Actions {
             asked: asked.to_owned(),
             container: container.id.clone(),
             ids: self.ids_of(container),
+            own,
         })
     }
 
-    /// What a mount shows while its container does not run, and the rest of a path below it.
-    fn below(&self, mount: &UserMount, path: &Path) -> Result<Option<(Root, PathBuf)>, Failure> {
-        let volumes = &self.shared.volumes;
-        let rest = path.strip_prefix(&mount.target).unwrap_or(path);
-        let rest = Path::new("/").join(rest);
-        let root = match &mount.source {
-            MountSource::Host { path, .. } if path.is_dir() => Root::at(path)?,
-            MountSource::Volume(volume) if volumes.data(&volume.name).is_dir() => {
-                // Open is enough: what is unmounted then stays there for whoever has it.
-                let holder = new_id();
-                volumes.hold(&volume.name, &holder)?;
-                let root = Root::at(&volumes.data(&volume.name));
-                volumes.let_go(&holder);
-                root?
-            }
-            MountSource::Host { .. } | MountSource::Volume(_) | MountSource::Tmpfs { .. } => return Ok(None),
+    /// The container's hosts, hostname and resolv.conf, as far as they are at a path or below it: those of its last run. One that has
+    /// never run has none, nor does one with mounts of its user in their place.
+    fn own_files(&self, container: &Container, path: &Path) -> Result<Option<OwnFiles>, Failure> {
+        let directory = self.directory(container.spec.network_of.as_ref().unwrap_or(&container.id));
+        let is_replaced = |target: &str| {
+            let mut mounts = container.spec.mounts.iter();
+            mounts.any(|mount| mount.target == Path::new(target))
         };
-        Ok(Some((root, rest)))
+        let files = OWN_FILES.into_iter().filter_map(|(name, target)| {
+            let below = Path::new(target).strip_prefix(path).ok()?;
+            let is_there = !is_replaced(target) && directory.join(name).is_file();
+            is_there.then(|| (below.to_string_lossy().into_owned(), name))
+        });
+        let files: Vec<_> = files.collect();
+        if files.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some((Root::at(&directory)?, files)))
     }
 
     /// Whether what is at a path can be changed by nobody.
@@ -133,15 +155,6 @@ impl Actions {
         Ok(root)
     }
 
-    fn mount_root(&self, container: &Container) -> Result<Root, Failure> {
-        let directory = self.directory(&container.id);
-        let layers = self
-            .shared
-            .images
-            .container_layers(&container.image_id, &directory)?;
-        Ok(self.mount_layers(container, layers)?)
-    }
-
     /// Writes everything that a container has, without what is mounted in it. The root is that of [`Actions::root_of`].
     pub(crate) fn export(
         &self,
@@ -156,20 +169,13 @@ impl Actions {
         berth_images::pack_directory(
             directory,
             b"",
-            Manner::OneFileSystem,
+            PackMode::OneFileSystem,
             own,
             self.ids_of(&looked.container),
             writer,
         )?;
         Ok(berth_images::end_archive(writer)?)
     }
-}
-
-/// The mount that a path is in.
-fn holding<'a>(container: &'a Container, path: &Path) -> Option<&'a UserMount> {
-    let mounts = container.spec.mounts.iter();
-    let holding = mounts.filter(|mount| path.starts_with(&mount.target));
-    holding.max_by_key(|mount| mount.target.components().count())
 }
 
 /// The clean path, whether its end is followed, and what it is called.
@@ -232,20 +238,32 @@ impl PathInContainer {
     pub(crate) fn pack(&self, writer: &mut dyn Write) -> Result<(), Failure> {
         if self.look()?.kind() == FileType::Directory {
             let directory = self.root.directory(&self.path)?.ok_or_else(|| self.missing())?;
-            berth_images::pack_directory(
-                directory,
-                self.shown.as_bytes(),
-                Manner::Everything,
-                &[],
-                self.ids,
-                writer,
-            )?;
+            let own = self.own.iter().flat_map(|(_, files)| files);
+            let skip: Vec<&[u8]> = own.map(|(below, _)| below.as_bytes()).collect();
+            let shown = self.shown.as_bytes();
+            berth_images::pack_directory(directory, shown, PackMode::Everything, &skip, self.ids, writer)?;
+            self.pack_own(writer)?;
         } else {
             let (parent, name) = self.root.parent(&self.path)?.ok_or_else(|| self.missing())?;
-            let manner = (Manner::Everything, self.ids);
+            let manner = (PackMode::Everything, self.ids);
             berth_images::pack_file(&parent, &name, self.shown.as_bytes(), manner, writer)?;
         }
         Ok(berth_images::end_archive(writer)?)
+    }
+
+    /// Writes the files that the engine keeps for the container, in the places of those that its root has there.
+    fn pack_own(&self, writer: &mut dyn Write) -> Result<(), Failure> {
+        let Some((root, files)) = &self.own else {
+            return Ok(());
+        };
+        for (below, name) in files {
+            if let Some((directory, name)) = root.parent(&Path::new("/").join(name))? {
+                let shown = format!("{}/{below}", self.shown);
+                let manner = (PackMode::Everything, self.ids);
+                berth_images::pack_file(&directory, &name, shown.as_bytes(), manner, writer)?;
+            }
+        }
+        Ok(())
     }
 
     /// Puts an archive into it.

@@ -6,11 +6,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::model::container::Container;
+use crate::model::networks::Network;
+
 /// How often what the disk refuses is tried again: a mount that is just going away keeps a directory busy.
 const TRIES: u32 = 20;
 
 /// The pause between two tries.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// The copy of a container's record, in its directory.
+const COPY: &str = "record";
 
 /// No id begins with it.
 const OUT_OF_SIGHT: char = '.';
@@ -79,20 +85,43 @@ impl Directories {
 
     /// The containers whose directories are out of sight and not yet erased.
     pub(crate) fn out_of_sight(&self) -> BTreeSet<String> {
+        let hidden = |name: String| Some(name.strip_prefix(OUT_OF_SIGHT)?.to_owned());
+        self.names().into_iter().filter_map(hidden).collect()
+    }
+
+    /// The containers that have directories.
+    pub(crate) fn in_sight(&self) -> BTreeSet<String> {
+        let mut names = self.names();
+        names.retain(|name| !name.starts_with(OUT_OF_SIGHT));
+        names
+    }
+
+    fn names(&self) -> BTreeSet<String> {
         let entries = fs::read_dir(&self.root).inspect_err(
-            |error| tracing::error!(%error, "the directories of removed containers cannot be looked for"),
+            |error| tracing::error!(%error, "the directories of containers cannot be looked for"),
         );
-        let hidden = |entry: fs::DirEntry| {
-            let name = entry.file_name();
-            let id = name.to_str()?.strip_prefix(OUT_OF_SIGHT)?;
-            Some(id.to_owned())
-        };
-        entries
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(hidden)
-            .collect()
+        let entries = entries.into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        names.collect()
+    }
+
+    /// Keeps a copy of a container's record and of its networks beside its files, for an engine that has lost the records.
+    /// Nobody waits for the disk.
+    ///
+    /// # Errors
+    /// When the disk refuses.
+    pub(crate) fn keep_copy(&self, container: &Container, networks: &[Network]) -> io::Result<()> {
+        let path = self.of(&container.id).join(COPY);
+        let unfinished = path.with_extension("new");
+        fs::write(&unfinished, serde_json::to_vec(&(container, networks))?)?;
+        fs::rename(unfinished, path)
+    }
+
+    /// The copy of a container's record, and its networks; none where there is none that can be read.
+    pub(crate) fn copy(&self, id: &str) -> Option<(Container, Vec<Network>)> {
+        let bytes = fs::read(self.of(id).join(COPY)).ok()?;
+        let copy: (Container, Vec<Network>) = serde_json::from_slice(&bytes).ok()?;
+        Some(copy).filter(|(container, _)| container.id == id)
     }
 
     fn hidden(&self, id: &str) -> PathBuf {

@@ -2,35 +2,35 @@
 //! holds; those of the engine's own network ask a neighbour on its bridge, so that their start costs nothing.
 
 mod answer;
-mod forward;
-mod host_names;
+mod residents;
 mod serve;
 mod table;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use berth_dns::{HostServers, ServiceNames};
 use berth_exec::NameSockets;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::model::service_names::ServiceNames;
-
-pub use host_names::HostServers;
-pub(crate) use host_names::{resolv_conf, resolv_conf_with, with_other_servers};
+pub use residents::Residents;
 use serve::{Asker, Resolver};
-pub(crate) use table::{NameTable, Place, View};
+pub(crate) use table::{Entry, NameTable, Place, View};
+use turns::Turns;
 
 /// All resolvers of an engine: one for each running container that is in a user network, and one for all others.
 #[derive(Debug)]
 pub(crate) struct Resolvers {
     runtime: Runtime,
-    table: watch::Sender<Arc<NameTable>>,
+    table: watch::Sender<NameTable>,
     running: Mutex<BTreeMap<String, AbortHandle>>,
     names: Option<Arc<dyn ServiceNames>>,
     servers: Arc<HostServers>,
+    turns: Arc<Turns>,
     neighbour_address: OnceLock<IpAddr>,
     neighbour: OnceLock<AbortHandle>,
 }
@@ -42,7 +42,8 @@ impl Resolvers {
             table: watch::Sender::default(),
             running: Mutex::default(),
             names,
-            servers: Arc::new(HostServers::new()),
+            servers: Arc::new(HostServers::of_programs()),
+            turns: Arc::default(),
             neighbour_address: OnceLock::new(),
             neighbour: OnceLock::new(),
         }
@@ -53,15 +54,14 @@ impl Resolvers {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All resolvers answer by this table from here on.
-    pub(crate) fn publish(&self, table: NameTable) {
-        self.table.send_if_modified(|known| {
-            let changed = **known != table;
-            if changed {
-                *known = Arc::new(table);
-            }
-            changed
-        });
+    /// All resolvers answer by the changed table from here on.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut NameTable)) {
+        self.table.send_modify(change);
+    }
+
+    /// Who has which address, by the same table.
+    pub(crate) fn residents(&self) -> Residents {
+        Residents(self.table.subscribe())
     }
 
     fn begin(&self, asker: Asker, sockets: NameSockets) -> AbortHandle {
@@ -70,6 +70,7 @@ impl Resolvers {
             table: self.table.subscribe(),
             names: self.names.clone(),
             servers: Arc::clone(&self.servers),
+            turns: Arc::clone(&self.turns),
         };
         self.runtime.spawn(serve::serve(resolver, sockets)).abort_handle()
     }

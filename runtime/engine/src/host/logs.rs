@@ -1,25 +1,27 @@
 //! Reads json-file logs: the tail, a span of time, and what is still being written.
 
 mod attributes;
+mod changes;
 mod files;
 mod forward;
+mod held;
+mod target;
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use berth_wire::docker::{Stream, encode_frame};
 use bytes::Bytes;
-use rustix::fs::inotify;
 use serde::Deserialize;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, watch};
 
 use crate::model::clock;
 use crate::model::container::RunState;
 pub use attributes::details;
-use files::{LogFiles, Piece};
-pub(crate) use forward::{LogTarget, send_all};
+use changes::Changes;
+use files::{LogFiles, Piece, Place, Start};
+pub(crate) use forward::send_all;
+pub(crate) use target::LogTarget;
 
 /// How much of the file is read at a time.
 const READ_SIZE: usize = 64 * 1024;
@@ -53,6 +55,16 @@ pub struct LogOptions {
     pub raw: bool,
 }
 
+impl LogOptions {
+    fn start(&self) -> Start {
+        match (self.tail, self.since) {
+            (Some(lines), _) => Start::Tail(lines),
+            (None, Some(time)) => Start::Since(time),
+            (None, None) => Start::First,
+        }
+    }
+}
+
 #[derive(Deserialize)]
 struct Record<'a> {
     #[serde(borrow)]
@@ -63,15 +75,38 @@ struct Record<'a> {
     time: std::borrow::Cow<'a, str>,
 }
 
+/// A piece of output.
+#[derive(Debug)]
+struct Batch {
+    frames: Bytes,
+    /// Where its first line stands; none for what is no part of the log.
+    place: Option<Place>,
+}
+
+impl From<Batch> for Bytes {
+    fn from(batch: Batch) -> Self {
+        batch.frames
+    }
+}
+
 /// Starts reading; the receiver gives batches of frames and ends when there is no more to come.
 pub(crate) fn read(
     path: PathBuf,
     options: LogOptions,
     run: watch::Receiver<RunState>,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
+    read_from(options.start(), path, options, run)
+}
+
+fn read_from<T: From<Batch> + Send + 'static>(
+    start: Start,
+    path: PathBuf,
+    options: LogOptions,
+    run: watch::Receiver<RunState>,
+) -> mpsc::Receiver<io::Result<T>> {
     let (sender, receiver) = mpsc::channel(BATCHES);
     tokio::spawn(async move {
-        if let Err(error) = pump(path, options, run, &sender).await {
+        if let Err(error) = pump(start, path, options, run, &sender).await {
             // A reader that has gone away needs no error.
             let _ = sender.send(Err(error)).await;
         }
@@ -79,15 +114,16 @@ pub(crate) fn read(
     receiver
 }
 
-async fn pump(
+async fn pump<T: From<Batch>>(
+    start: Start,
     path: PathBuf,
     options: LogOptions,
     mut run: watch::Receiver<RunState>,
-    sender: &mpsc::Sender<io::Result<Bytes>>,
+    sender: &mpsc::Sender<io::Result<T>>,
 ) -> io::Result<()> {
     let follow = options.follow;
     let changes = if follow { Changes::of(&path)? } else { None };
-    let Some(mut reader) = blocking(move || LogReader::open(&path, options)).await? else {
+    let Some(mut reader) = blocking(move || LogReader::open(&path, start, options)).await? else {
         return Ok(());
     };
     loop {
@@ -101,75 +137,60 @@ async fn pump(
             .await?;
             reader = back;
             let Some(batch) = batch else { break };
-            if !batch.is_empty() && sender.send(Ok(batch)).await.is_err() {
-                return Ok(());
+            if batch.frames.is_empty() {
+                continue;
             }
+            let Some((room, back)) = wait_for_room(sender, changes.as_ref(), reader).await? else {
+                return Ok(());
+            };
+            reader = back;
+            room.send(Ok(batch.into()));
         }
         let Some(changes) = changes.as_ref().filter(|_| !ended && !reader.past_until) else {
             return Ok(());
         };
         tokio::select! {
-            changed = changes.next() => changed?,
+            changed = changes.next() => drop(changed?),
             changed = run.changed() => if changed.is_err() { return Ok(()) },
             () = sender.closed() => return Ok(()),
         }
     }
 }
 
+/// Waits until the client takes more; none when it has gone. The files in which the log goes on meanwhile are kept for it.
+async fn wait_for_room<'a, T>(
+    sender: &'a mpsc::Sender<io::Result<T>>,
+    changes: Option<&Changes>,
+    mut reader: LogReader,
+) -> io::Result<Option<(mpsc::Permit<'a, io::Result<T>>, LogReader)>> {
+    if let Ok(room) = sender.try_reserve() {
+        return Ok(Some((room, reader)));
+    }
+    let Some(changes) = changes else {
+        return Ok(sender.reserve().await.ok().map(|room| (room, reader)));
+    };
+    changes.tell_all(false)?;
+    let room = loop {
+        tokio::select! {
+            biased;
+            room = sender.reserve() => break room,
+            other_file = changes.next() => if other_file? {
+                reader = blocking(move || {
+                    reader.files.hold()?;
+                    Ok(reader)
+                })
+                .await?;
+            }
+        }
+    };
+    changes.tell_all(true)?;
+    Ok(room.ok().map(|room| (room, reader)))
+}
+
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work)
         .await
         .map_err(io::Error::other)?
-}
-
-/// Tells when the file grows or another one takes its place.
-struct Changes(Option<AsyncFd<OwnedFd>>);
-
-impl Changes {
-    /// None when there is no directory for the file.
-    fn of(path: &Path) -> io::Result<Option<Self>> {
-        let fd = inotify::init(inotify::CreateFlags::NONBLOCK | inotify::CreateFlags::CLOEXEC)?;
-        let directory = path.parent().unwrap_or(path);
-        let changes =
-            inotify::WatchFlags::MODIFY | inotify::WatchFlags::CREATE | inotify::WatchFlags::MOVED_TO;
-        match inotify::add_watch(&fd, directory, changes) {
-            Ok(_) => Ok(Some(Self(Some(register(fd)?)))),
-            Err(rustix::io::Errno::NOENT) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    async fn next(&self) -> io::Result<()> {
-        let Some(watch) = &self.0 else { return Ok(()) };
-        let mut guard = watch.readable().await?;
-        let mut buffer = [0u8; 4096];
-        match rustix::io::read(watch.get_ref(), &mut buffer) {
-            Ok(_) => Ok(()),
-            Err(rustix::io::Errno::AGAIN) => {
-                guard.clear_ready();
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
-impl Drop for Changes {
-    /// The kernel takes milliseconds to close it, in which nobody who reads the log shall wait.
-    fn drop(&mut self) {
-        let fd = self.0.take().map(AsyncFd::into_inner);
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn_blocking(move || drop(fd));
-        }
-    }
-}
-
-#[allow(
-    deprecated,
-    reason = "the safe constructor is unsound only for types that change their descriptor; an OwnedFd does not"
-)]
-fn register(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    AsyncFd::new(fd)
 }
 
 /// Turns the records of a log's files into what the client sees, a batch at a time.
@@ -185,9 +206,9 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// Opens a log at the place where its tail begins; none when nothing was ever logged.
-    fn open(path: &Path, options: LogOptions) -> io::Result<Option<Self>> {
-        let files = LogFiles::open(path, options.tail)?;
+    /// Opens a log; none when nothing was ever logged.
+    fn open(path: &Path, start: Start, options: LogOptions) -> io::Result<Option<Self>> {
+        let files = LogFiles::open(path, start, options.follow)?;
         Ok(files.map(|files| Self {
             files,
             options,
@@ -198,11 +219,12 @@ impl LogReader {
     }
 
     /// The next piece of output, possibly empty; none at the (present) end of the last file.
-    fn next_batch(&mut self) -> io::Result<Option<Bytes>> {
+    fn next_batch(&mut self) -> io::Result<Option<Batch>> {
         if self.past_until {
             return Ok(None);
         }
         let before = self.pending.len();
+        let place = self.files.place(before)?;
         self.pending.resize(before + READ_SIZE, 0);
         let count = match self.files.read(&mut self.pending[before..])? {
             Piece::Bytes(count) => count,
@@ -211,10 +233,10 @@ impl LogReader {
                 return Ok(None);
             }
             // Records are whole; what is left of one was cut by a crash.
-            Piece::OtherFile => {
+            Piece::OtherFile(missing) => {
                 self.pending.clear();
                 self.skipping = false;
-                return Ok(Some(Bytes::new()));
+                return Ok(Some(self.tell_missing(missing)));
             }
         };
         self.pending.truncate(before + count);
@@ -235,7 +257,25 @@ impl LogReader {
             self.skipping = true;
         }
         self.pending = if self.skipping { Vec::new() } else { rest.to_vec() };
-        Ok(Some(out.into()))
+        Ok(Some(Batch {
+            frames: out.into(),
+            place: Some(place),
+        }))
+    }
+
+    /// Tells a reader that was overtaken how much it has missed, whichever outputs it wants.
+    fn tell_missing(&self, lines: u64) -> Batch {
+        let mut out = Vec::new();
+        if lines > 0 {
+            let are = if lines == 1 { "line is" } else { "lines are" };
+            let text =
+                format!("berth: {lines} {are} missing here: the log removed them before they were read\n");
+            self.frame(Stream::Stderr, clock::now(), &text, &mut out);
+        }
+        Batch {
+            frames: out.into(),
+            place: None,
+        }
     }
 
     /// Appends one record. A line that is no record (cut by a crash) is left out.
@@ -255,6 +295,10 @@ impl LogReader {
         if !wanted || self.options.since.is_some_and(|since| time < since) {
             return;
         }
+        self.frame(stream, time, &record.log, out);
+    }
+
+    fn frame(&self, stream: Stream, time: i64, text: &str, out: &mut Vec<u8>) {
         let mut prefix = String::new();
         if self.options.timestamps {
             prefix = clock::render_fixed(time) + " ";
@@ -263,7 +307,7 @@ impl LogReader {
             prefix += details;
             prefix.push(' ');
         }
-        let text = prefix + record.log.as_ref();
+        let text = prefix + text;
         if self.options.raw {
             out.extend_from_slice(text.as_bytes());
         } else {

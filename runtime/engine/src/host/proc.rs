@@ -1,5 +1,6 @@
 //! What `/proc` says of processes.
 
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use crate::model::processes::{Host, Process, TICKS, parse};
@@ -26,6 +27,15 @@ pub(crate) fn age(pid: u32) -> Option<Duration> {
     Duration::try_from_secs_f64(uptime).ok()?.checked_sub(started)
 }
 
+/// Whether two processes have one network. May block.
+pub(crate) fn share_network(one: i64, other: i64) -> bool {
+    let network = |pid: i64| {
+        let found = std::fs::metadata(format!("/proc/{pid}/ns/net")).ok()?;
+        Some((found.dev(), found.ino()))
+    };
+    network(one).is_some_and(|found| network(other) == Some(found))
+}
+
 /// What is needed of the host to show processes. Names are the host's own, as with Docker.
 pub(crate) async fn host(memory: u64, now: i64) -> Host {
     let text = |path: &'static str| async move { tokio::fs::read_to_string(path).await.unwrap_or_default() };
@@ -42,6 +52,8 @@ mod tests {
         assert_eq!(itself.pid, std::process::id());
         assert_eq!(read(u32::MAX), None);
         assert_eq!(age(u32::MAX), None);
+        let own = i64::from(std::process::id());
+        assert!(share_network(own, own) && !share_network(own, 0));
         let first = age(1).expect("there is a first process");
         assert!(
             age(std::process::id()).is_some_and(|own| own <= first),

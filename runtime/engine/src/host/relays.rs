@@ -1,23 +1,29 @@
 //! Ports that are published on IPv6 addresses, as far as the kernel cannot lead them: to `::1`, and to containers that have
-//! only an IPv4 address. The engine passes on what comes.
+//! only an IPv4 address. The engine passes on what comes. Whoever else passes something on does it with the same parts.
 
+mod clients;
 mod datagrams;
 mod streams;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use berth_dns::DatagramPort;
 use berth_exec::RelaySocket;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::host::datagrams::DatagramPort;
+use crate::model::places::RelayPlaces;
+use datagrams::ContainerPort;
+pub use datagrams::{DatagramService, relay_datagrams};
+pub use streams::{accept_streams, pass_on, prepare_stream};
 
 /// How long the end of a relay is waited for. It only has to close its sockets; if that takes longer, the ports are taken
 /// for a moment after they were said to be free.
@@ -30,6 +36,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Relays {
     runtime: Runtime,
+    places: RelayPlaces,
     running: Mutex<BTreeMap<String, Relay>>,
 }
 
@@ -41,12 +48,25 @@ struct Relay {
     task: JoinHandle<()>,
 }
 
+/// Places for the clients that this process passes on.
+#[must_use]
+pub fn relay_places() -> RelayPlaces {
+    let files = getrlimit(Resource::Nofile).current;
+    RelayPlaces::new(files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX)))
+}
+
 impl Relays {
     pub(crate) fn new(runtime: Runtime) -> Self {
         Self {
             runtime,
+            places: relay_places(),
             running: Mutex::default(),
         }
+    }
+
+    /// The places that its clients take.
+    pub(crate) fn places(&self) -> &RelayPlaces {
+        &self.places
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, Relay>> {
@@ -57,7 +77,9 @@ impl Relays {
     /// Begins to pass on what comes on these sockets to ports of this address.
     pub(crate) fn serve(&self, container: &str, to: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
         let (stop, stopped) = watch::channel(());
-        let task = self.runtime.spawn(serve(to, sockets, stopped));
+        let task = self
+            .runtime
+            .spawn(serve(to, sockets, self.places.clone(), stopped));
         // A container has one at a time; should it have had another, that ends when its entry is dropped.
         self.running()
             .insert(container.to_owned(), Relay { to, stop, task });
@@ -89,12 +111,17 @@ impl Relays {
 }
 
 /// Serves all sockets until the sender is dropped.
-async fn serve(to: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, stopped: watch::Receiver<()>) {
+async fn serve(
+    to: Ipv4Addr,
+    sockets: Vec<(u16, RelaySocket)>,
+    places: RelayPlaces,
+    stopped: watch::Receiver<()>,
+) {
     let mut all = JoinSet::new();
     for (port, socket) in sockets {
-        let (to, stopped) = (SocketAddr::from((to, port)), stopped.clone());
+        let (to, places, stopped) = (SocketAddr::from((to, port)), places.clone(), stopped.clone());
         all.spawn(async move {
-            if let Err(error) = serve_one(socket, to, stopped).await {
+            if let Err(error) = serve_one(socket, to, &places, stopped).await {
                 tracing::error!(%to, %error, "a port of IPv6 is not served");
             }
         });
@@ -103,13 +130,27 @@ async fn serve(to: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, stopped: watch::R
     drop(all.join_all().await);
 }
 
-async fn serve_one(socket: RelaySocket, to: SocketAddr, stopped: watch::Receiver<()>) -> io::Result<()> {
+async fn serve_one(
+    socket: RelaySocket,
+    to: SocketAddr,
+    places: &RelayPlaces,
+    mut stopped: watch::Receiver<()>,
+) -> io::Result<()> {
+    // Nothing is ever sent: what counts is when the sender is gone.
+    let stopped = async move { while stopped.changed().await.is_ok() {} };
     match socket {
         RelaySocket::Streams(listener) => {
-            streams::relay(TcpListener::from_std(listener)?, to, stopped).await;
+            streams::relay(
+                TcpListener::from_std(listener)?,
+                to,
+                &places.tcp.for_port(),
+                stopped,
+            )
+            .await;
         }
         RelaySocket::Datagrams(socket) => {
-            datagrams::relay(DatagramPort::new(UdpSocket::from_std(socket)?)?, to, stopped).await;
+            let port = DatagramPort::new(UdpSocket::from_std(socket)?)?;
+            relay_datagrams(port, Arc::new(ContainerPort(to)), &places.udp.for_port(), stopped).await;
         }
     }
     Ok(())

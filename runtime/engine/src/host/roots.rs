@@ -16,13 +16,13 @@ pub(crate) struct Roots(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    known: Mutex<Known>,
+    known: Mutex<OpenRoots>,
     closed: Condvar,
 }
 
 /// By the ids of their containers.
 #[derive(Debug, Default)]
-struct Known {
+struct OpenRoots {
     running: HashMap<String, Root>,
     ended: HashMap<String, Root>,
     /// The ended ones are closed when their time is over.
@@ -58,7 +58,7 @@ impl Roots {
     /// Closes the root of a container, if it is still held: the same layers are about to be mounted again, which may not be
     /// mounted twice. May block.
     pub(crate) fn close(&self, id: &str) {
-        let is_closing = |known: &mut Known| known.closing.as_deref() == Some(id);
+        let is_closing = |known: &mut OpenRoots| known.closing.as_deref() == Some(id);
         let waited = self.0.closed.wait_while(self.0.known(), is_closing);
         let mut known = waited.unwrap_or_else(PoisonError::into_inner);
         let roots = (known.running.remove(id), known.ended.remove(id));
@@ -68,7 +68,7 @@ impl Roots {
 }
 
 impl Shared {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, OpenRoots> {
         // Only whole entries come and go.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -9,6 +9,7 @@ use berth_plan::Protocol;
 use tokio::runtime::Handle as Runtime;
 use tokio::task::AbortHandle;
 
+use crate::model::places::RelayPlaces;
 use crate::model::services::Services;
 
 /// All of an engine: those of each running container.
@@ -49,13 +50,14 @@ impl ServiceLinks {
     }
 
     /// Begins to lead a container to its services.
-    pub(crate) fn serve(&self, container: &str, sockets: Vec<ServiceSocket>) {
+    pub(crate) fn serve(&self, container: &str, sockets: Vec<ServiceSocket>, places: &RelayPlaces) {
         let Some(services) = self.services.as_ref().filter(|_| !sockets.is_empty()) else {
             return;
         };
         let _entered = self.runtime.enter();
         let led = sockets.into_iter().map(|(port, socket)| {
-            let way = services.lead(port, socket);
+            let places = places.of(port.protocol);
+            let way = services.lead(port, socket, places);
             self.runtime.spawn(way).abort_handle()
         });
         let led = led.collect();

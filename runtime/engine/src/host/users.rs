@@ -34,6 +34,8 @@ pub(crate) fn lock_dir(config: &EngineConfig) -> &Path {
 pub(crate) fn look_at_host(config: &EngineConfig) -> Result<(Arc<Facts>, Option<Users>), EngineError> {
     let mut facts = berth_exec::facts().map_err(EngineError::Host)?;
     facts.users = config.users;
+    // Without the links that lead to it: that is where mounts are.
+    facts.data_dir = std::fs::canonicalize(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     let open = |map| Users::open(map, &config.data_dir);
     let users = config.users.map(open).transpose().map_err(EngineError::Host)?;
     Ok((Arc::new(facts), users))

@@ -2,7 +2,7 @@
 //! which the kernel calls undefined.
 //!
 //! Any number of lookers share one root. A start waits until they have gone, and they wait until it is over. Like Docker's
-//! a start waits for a copy as long as that goes on; a client that moves nothing is cut off.
+//! a start waits for a copy as long as that goes on; a client that moves nothing meanwhile is cut off.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -62,6 +62,12 @@ impl Views {
 }
 
 impl View {
+    /// Whether a start or a removal waits until nobody looks any more.
+    pub(crate) fn is_awaited(&self) -> bool {
+        // Who wants it alone goes before those who look later.
+        self.slot.gate.try_read().is_err()
+    }
+
     /// The root that others look at, or one that `open` makes. That of a run which has ended meanwhile is as good: its
     /// layers are the same, and they are in use as long as somebody has it.
     pub(crate) fn root<E>(&self, open: impl FnOnce() -> Result<Root, E>) -> Result<Arc<Root>, E> {
@@ -94,8 +100,10 @@ mod tests {
         let open = || Root::at(std::path::Path::new("/"));
         let root = one.root(open).unwrap();
         assert!(Arc::ptr_eq(&root, &two.root(open).unwrap()), "one mount");
+        assert!(!one.is_awaited());
         let mut start = pin!(views.alone("a"));
         assert!(!is_ready(start.as_mut()));
+        assert!(one.is_awaited());
         drop(views.alone("b").await);
         drop(one);
         assert!(!is_ready(start.as_mut()));

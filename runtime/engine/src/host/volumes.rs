@@ -236,8 +236,11 @@ impl Volumes {
         // No volume's name begins with a dot: that of an unfinished one is another.
         let number = self.taken.fetch_add(1, Ordering::Relaxed);
         let place = self.root.join(format!("..{number}"));
-        let moved = fs::rename(self.root.join(name), &place);
-        moved.map_err(failed)?;
+        match fs::rename(self.root.join(name), &place) {
+            // Somebody has removed it by hand.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            moved => moved.map_err(failed)?,
+        }
         known.remove(name);
         Ok(Taken {
             name: name.to_owned(),
@@ -300,7 +303,7 @@ impl Volumes {
                 if self.held.remove(&name, holder)
                     && let Err(error) = mounted::detach(&self.data(&name))
                 {
-                    tracing::error!(volume = name, %error, "a volume that nobody uses stays mounted");
+                    tracing::error!(volume = name, %error, "an unused volume stays mounted");
                 }
             });
         }

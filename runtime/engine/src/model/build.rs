@@ -1,15 +1,18 @@
 //! What a build is asked for, what it tells, and in which order the stages of a Dockerfile are made. Pure.
 
+mod contexts;
 mod needs;
 mod stages;
 mod variables;
 
 use std::collections::BTreeMap;
 
-use berth_images::{DockerfileError, Instruction};
+use berth_images::{DockerfileError, IgnoreError, Instruction};
 use berth_registry::Credentials;
 use berth_wire::docker::HostConfig;
 
+pub(crate) use contexts::contexts_of;
+pub use contexts::{CONTEXTS, CONTEXTS_INDEX, NamedContext};
 pub use needs::BuildNeeds;
 pub(crate) use stages::{Base, Stages};
 pub(crate) use variables::Variables;
@@ -24,7 +27,7 @@ pub struct BuildRequest {
     pub dockerfile: String,
     /// The Dockerfile itself, when it is not among them. Then `.dockerignore` has been heeded, too.
     pub text: Option<String>,
-    /// What the image is to be called.
+    /// Name of the image.
     pub names: Vec<String>,
     /// Values of `ARG`; without one it is as if nobody had named it.
     pub arguments: BTreeMap<String, Option<String>>,
@@ -42,6 +45,8 @@ pub struct BuildRequest {
     pub credentials: BTreeMap<String, Credentials>,
     /// What `RUN --mount=type=secret` finds, by id.
     pub secrets: BTreeMap<String, Vec<u8>>,
+    /// Names that mean a folder or another image.
+    pub contexts: BTreeMap<String, NamedContext>,
 }
 
 /// Why there is no image.
@@ -50,9 +55,15 @@ pub enum BuildFailure {
     /// The Dockerfile is not among the files.
     #[error("Cannot locate specified Dockerfile: {0}")]
     NoDockerfile(String),
+    /// A directory has its name.
+    #[error("{0} is a directory, not a Dockerfile")]
+    DirectoryForDockerfile(String),
     /// It is none.
     #[error("{0}: {1}")]
     Dockerfile(String, #[source] DockerfileError),
+    /// What is to be left out of the build is not known.
+    #[error("{0}: {1}")]
+    Ignore(String, #[source] IgnoreError),
     /// It is written for something else.
     #[error("# syntax={0}: only docker/dockerfile is understood here")]
     Frontend(String),
@@ -110,7 +121,9 @@ impl BuildFailure {
         match self {
             Self::Command { code, .. } => Some(*code),
             Self::NoDockerfile(_)
+            | Self::DirectoryForDockerfile(_)
             | Self::Dockerfile(..)
+            | Self::Ignore(..)
             | Self::Frontend(_)
             | Self::NoTarget(_)
             | Self::UnusedArguments(_)

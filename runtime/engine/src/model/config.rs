@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use berth_dns::ServiceNames;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
 
+use crate::model::address_pool::AddressPool;
 use crate::model::error::EngineError;
-use crate::model::service_names::ServiceNames;
 use crate::model::services::Services;
 use crate::model::subnet::Subnet;
 
@@ -22,8 +23,10 @@ pub struct EngineConfig {
     pub executable: PathBuf,
     /// The name of the network bridge.
     pub bridge: String,
-    /// The addresses of the bridge, such as `172.29.0.0/16`; a free subnet is chosen and kept unless given.
+    /// The addresses of the bridge, such as `172.29.0.0/16`; a free /20 is chosen and kept unless given.
     pub subnet: Option<String>,
+    /// Where subnets of networks are taken from when nobody chooses one; Docker's pools without.
+    pub address_pools: Vec<AddressPool>,
     /// The longest packet of networks without one of their own, in bytes; that of the host's way out unless given.
     pub mtu: Option<u32>,
     /// The name of the nftables table (family inet).

@@ -3,7 +3,7 @@
 mod found;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use berth_plan::{Endpoint, LinkedHost, MountSource, Plan, ServicePort, Spec};
 use berth_wire::docker::{ContainerConfig, HostConfig, PathSet};
@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, TargetAlias, own_bridge};
 use crate::model::health::Health;
+
+/// The exit code of a run whose end nobody saw; Docker's.
+pub(crate) const UNSEEN: i64 = 255;
 
 /// A container. Times are nanoseconds since 1970, 0 for never.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -86,9 +89,16 @@ pub struct Run {
     /// It is to be stopped when its connections have had their time. The next engine knows of no such wish.
     #[serde(skip)]
     pub(crate) draining: bool,
-    /// Why it is not found although it is healthy: its health has changed too often.
+    /// Why it is not found although it is healthy.
     #[serde(skip)]
-    pub(crate) damped: Option<String>,
+    pub(crate) damped: Option<Damped>,
+}
+
+/// It has come and gone too often.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Damped {
+    pub(crate) reason: String,
+    pub(crate) since: i64,
 }
 
 impl Run {
@@ -189,6 +199,9 @@ pub struct Address {
     /// What of it is on the host.
     #[serde(default)]
     pub endpoint: Option<Endpoint>,
+    /// Ports without an address of their own are published at this one of the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) host_ip: Option<Ipv4Addr>,
 }
 
 fn own_network() -> String {
@@ -231,6 +244,35 @@ pub struct PublishedAt {
     pub host_ip: IpAddr,
     /// The port there.
     pub host_port: u16,
+    /// So many further ports are published in the same way, each at the next port of the host.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) more: u16,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+fn is_zero(number: &u16) -> bool {
+    *number == 0
+}
+
+impl PublishedAt {
+    /// Each port inside, with its place on the host.
+    pub(crate) fn each(&self) -> impl Iterator<Item = (u16, SocketAddr)> {
+        (0..=self.more).map(move |step| {
+            let place = SocketAddr::new(self.host_ip, self.host_port.saturating_add(step));
+            (self.container_port.saturating_add(step), place)
+        })
+    }
+
+    /// One port of a row by itself, if it is in it.
+    fn part(&self, port: u16, protocol: &str) -> Option<Self> {
+        let step = port.checked_sub(self.container_port)?;
+        (step <= self.more && self.protocol == protocol).then(|| Self {
+            container_port: port,
+            host_port: self.host_port.saturating_add(step),
+            more: 0,
+            ..self.clone()
+        })
+    }
 }
 
 /// What waiting clients watch: the run as it changes.
@@ -305,11 +347,9 @@ impl Container {
 
     /// Where the port is published.
     #[must_use]
-    pub fn published(&self, port: u16, protocol: &str) -> Vec<&PublishedAt> {
+    pub fn published(&self, port: u16, protocol: &str) -> Vec<PublishedAt> {
         let places = self.run.place.iter().flat_map(|place| &place.ports);
-        places
-            .filter(|place| place.container_port == port && place.protocol == protocol)
-            .collect()
+        places.filter_map(|place| place.part(port, protocol)).collect()
     }
 
     /// The first address, if it runs and has one.

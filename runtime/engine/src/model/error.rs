@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use berth_exec::ExecError;
 use berth_images::ImageError;
@@ -9,6 +10,7 @@ use berth_plan::PlanError;
 use berth_registry::{InsecureError, RegistryError, RegistryErrorKind};
 use berth_wire::failure::chain;
 
+use crate::model::holdings::{OtherEngine, SECOND_ENGINE};
 use crate::model::subnet::SubnetError;
 
 /// Why an engine does not start or stop.
@@ -31,8 +33,27 @@ pub enum EngineError {
         source: io::Error,
     },
     /// Another engine has its data in this directory, or its containers' keeper.
-    #[error("{path} is in use by another berth", path = .0.display())]
-    DirectoryInUse(PathBuf),
+    #[error(
+        "{} is in use by another berth{}: {SECOND_ENGINE}",
+        .directory.display(),
+        .process.map(|process| format!(" (process {process})")).unwrap_or_default()
+    )]
+    DirectoryInUse {
+        /// Which.
+        directory: PathBuf,
+        /// The process of the other one.
+        process: Option<u32>,
+    },
+    /// Another engine has something of the host that this one was told to use.
+    #[error("{thing} belongs to {by}: {advice}")]
+    Held {
+        /// What.
+        thing: String,
+        /// The other engine.
+        by: OtherEngine,
+        /// What helps.
+        advice: &'static str,
+    },
     /// A container runs whose files are somewhere else.
     #[error(
         "container {id} still runs, and belongs to the data directory {path}: start the engine with that one to keep it or to stop it",
@@ -64,16 +85,34 @@ pub enum EngineError {
 /// Why the records on disk cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The database fails.
-    #[error("container records")]
-    Database(#[from] sled::Error),
+    /// The disk refuses.
+    #[error("{doing} {path}", path = path.display())]
+    Journal {
+        /// What was tried.
+        doing: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// Why it failed.
+        source: io::Error,
+    },
+    /// The records of an older berth cannot be read.
+    #[error(
+        "the records of containers in {path} are damaged: move that directory away, and the engine starts without them; what runs goes on",
+        path = path.display()
+    )]
+    Old {
+        /// The directory.
+        path: PathBuf,
+        /// Why.
+        source: sled::Error,
+    },
     /// The records were written by a newer berth.
-    #[error("container records have version {found}, this berth knows version {known}")]
+    #[error(
+        "the records of containers have version {found} and were written by a newer berth: start that one"
+    )]
     Version {
         /// What the records say.
         found: String,
-        /// What is known.
-        known: u32,
     },
     /// The file with the version cannot be read or made.
     #[error("version file {path}", path = path.display())]
@@ -83,19 +122,11 @@ pub enum RecordError {
         /// Why.
         source: io::Error,
     },
-    /// The record of a network cannot be read.
-    #[error("record of network {id} cannot be read")]
-    UnreadableNetwork {
+    /// A record cannot be written as a document.
+    #[error("the record of {what} cannot be written")]
+    Unwritable {
         /// Whose.
-        id: String,
-        /// Why.
-        source: serde_json::Error,
-    },
-    /// A record cannot be read.
-    #[error("record of container {id} cannot be read")]
-    Unreadable {
-        /// Whose.
-        id: String,
+        what: String,
         /// Why.
         source: serde_json::Error,
     },
@@ -139,6 +170,8 @@ pub enum Failure {
     ContainerPaused { name: String },
     #[error("container {id} could not be paused or unpaused, see the log of the engine")]
     FreezeFailed { id: String },
+    #[error("tried to kill container {name}, but it does not end: {reason}")]
+    Stuck { name: String, reason: String },
     #[error("removal of container {id} is already in progress")]
     BeingRemoved { id: String },
     #[error("container {id}: its files could not be removed, see the log of the engine")]
@@ -202,7 +235,7 @@ pub enum Failure {
     #[error("{0}")]
     Launch(LaunchFailure),
     #[error("container record could not be written: {}", chain(.0))]
-    Record(#[from] RecordError),
+    Record(#[from] Arc<RecordError>),
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("the engine is shutting down")]
@@ -261,6 +294,12 @@ impl LaunchFailureKind {
             Self::CommandNotExecutable => 126,
             Self::BadRequest | Self::Conflict | Self::Host => 128,
         }
+    }
+}
+
+impl From<RecordError> for Failure {
+    fn from(error: RecordError) -> Self {
+        Self::Record(Arc::new(error))
     }
 }
 

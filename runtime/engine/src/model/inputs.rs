@@ -14,6 +14,7 @@ use crate::model::error::{Failure, LaunchFailure, RecordError};
 use crate::model::execs::FoundExec;
 use crate::model::health::ProbeResult;
 use crate::model::lifecycle::{Grace, Outcome, Ticket};
+use crate::model::networks::Network;
 
 pub(crate) use networks::{NetworkCommand, NetworkInput};
 pub use networks::{NetworkRow, NetworkView};
@@ -127,6 +128,8 @@ pub struct Found {
 pub enum Change {
     /// Start it.
     Start,
+    /// The same because its policy has it run: after a failure it is tried again.
+    StartByPolicy,
     /// Stop it; what is absent is the container's own choice.
     Stop {
         /// The signal to begin with.
@@ -171,7 +174,7 @@ pub(crate) enum Input {
         id: String,
         plan: Box<Plan>,
         ports: Vec<PublishedAt>,
-        recorded: std::sync::mpsc::SyncSender<Result<(), RecordError>>,
+        recorded: std::sync::mpsc::SyncSender<Result<Recorded, RecordError>>,
     },
     /// A launch is over.
     Launched {
@@ -203,12 +206,14 @@ pub(crate) enum Input {
     Network(NetworkInput),
     /// The files of a container are out of sight, or not.
     Hidden { id: String, done: bool },
-    /// Records that may wait have waited long enough.
+    /// Records have waited long enough for an answer that has them flushed.
     RecordsDue,
     /// The wait before the next start is over.
     RestartDue { id: String, number: u64 },
     /// A grace time is over.
     GraceOver { id: String, number: u64 },
+    /// A container was killed, as one of so many runs, and does not end; the reason in words.
+    Stuck { id: String, exits: u64, reason: String },
     /// The container whose run has ended, as one of so many, is to be back by now.
     ReturnOverdue { id: String, exits: u64 },
     /// A probe is due.
@@ -227,6 +232,9 @@ pub(crate) enum Input {
     /// The end of the loop.
     Halt,
 }
+
+/// A container as it is on record before its launch changes the host, and the networks of users that it is in.
+pub(crate) type Recorded = (Arc<Container>, Vec<Network>);
 
 /// A successful launch.
 #[derive(Debug, Clone, Copy)]

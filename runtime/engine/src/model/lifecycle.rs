@@ -1,9 +1,26 @@
 //! The life of one container as a pure machine: inputs in, effects out, no clock, no IO.
 //!
-//! A request carries a ticket; every ticket is answered exactly once. Requests that must wait (a start while the last
-//! run is still being cleaned up, a removal of a running container) wait inside the machine.
+//! ```text
+//!            Start                Launched            Exited
+//!   Idle ───────────► Starting ───────────► Running ─────────► Cleaning
+//!    ▲  ▲                │                                      │  │  │
+//!    │  └─ LaunchFailed ─┘                     Cleaned, for good │  │  │ Cleaned, for another start
+//!    │                                                           │  │  ▼
+//!    └───────────────────────────────────────────────────────────┘  │ Waiting ── RestartDue ──► Starting
+//!    │ Remove                                      Cleaned, removed │
+//!    ▼                                                              ▼
+//!   Erasing ◄───────────────────────────────────────────────────────┘ ── Erased ──► Gone
+//! ```
+//!
+//! A request carries a ticket, and every ticket is answered exactly once. Requests that have to wait (a start while the last run is
+//! still being cleaned up, the removal of a running container) wait inside the machine: a client that gives up leaves nothing half
+//! done, and two clients that ask for opposite things are served in order.
+//!
+//! Runs and waits are numbered. Timers are never cancelled: one that fires late carries the number of its run and does nothing. A flag
+//! for each timer would have to be reset on every way out of a phase, and one forgotten way would kill the next run.
 
 mod drain;
+mod overdue;
 mod pause;
 
 use crate::model::restart::{Policy, Restarts};
@@ -36,6 +53,8 @@ pub(crate) enum Phase {
 pub(crate) enum Input {
     /// Start it.
     Start(Ticket),
+    /// The same because its policy has it run: after a failure it is tried again.
+    StartByPolicy(Ticket),
     /// Stop it: the signal first, SIGKILL after the grace time; no grace time means to wait for ever.
     Stop {
         ticket: Ticket,
@@ -66,6 +85,8 @@ pub(crate) enum Input {
     LaunchFailed,
     /// The process ended.
     Exited,
+    /// It was killed long ago and does not end.
+    Stuck,
     /// The freezing that a request asked for is over.
     Froze { ticket: Ticket, done: bool },
     /// A thawing is over.
@@ -164,6 +185,8 @@ pub(crate) enum Outcome {
     BeingRemoved,
     /// Files could not be removed.
     EraseFailed,
+    /// It was killed and does not end.
+    Stuck,
 }
 
 /// The machine.
@@ -176,14 +199,18 @@ pub(crate) struct Lifecycle {
     /// The launch under way is (also) the second half of a restart.
     launch_restarts: bool,
     restarts: Restarts,
-    /// The launch under way is the policy's.
+    /// The launch under way is the policy's, or follows the end of a run: after a failure it is for the policy to go on.
     automatic: bool,
+    /// It is to be started when its run ends at last. Nobody waits for that any more.
+    returns: bool,
     /// Numbers the waits for the next start.
     wait_number: u64,
     starters: Vec<Ticket>,
     stoppers: Vec<Ticket>,
     restarters: Vec<Ticket>,
     removers: Vec<Ticket>,
+    /// They have killed it between two runs.
+    killers: Vec<Ticket>,
     /// A signal for a process whose launch is still under way, or that still has connections.
     pending_signals: Vec<(i32, Option<u64>)>,
     /// `Drained` is on its way.
@@ -214,11 +241,13 @@ impl Lifecycle {
             launch_restarts: false,
             restarts: Restarts::new(Policy::Never),
             automatic: false,
+            returns: false,
             wait_number: 0,
             starters: Vec::new(),
             stoppers: Vec::new(),
             restarters: Vec::new(),
             removers: Vec::new(),
+            killers: Vec::new(),
             pending_signals: Vec::new(),
             draining: false,
             drains_first: false,
@@ -240,7 +269,8 @@ impl Lifecycle {
 
     /// Whether it is started again when its present run has ended.
     pub(crate) fn comes_back(&self) -> bool {
-        let wanted = !self.starters.is_empty() || !self.restarters.is_empty() || self.restarts.goes_on();
+        let asked = !self.starters.is_empty() || !self.restarters.is_empty() || self.returns;
+        let wanted = asked || self.restarts.goes_on();
         wanted && self.removers.is_empty()
     }
 
@@ -259,6 +289,10 @@ impl Lifecycle {
         let mut effects = Vec::new();
         match input {
             Input::Start(ticket) => self.start(ticket, &mut effects),
+            Input::StartByPolicy(ticket) => {
+                self.start(ticket, &mut effects);
+                self.automatic = self.phase == Phase::Starting;
+            }
             Input::Stop {
                 ticket,
                 signal,
@@ -280,6 +314,7 @@ impl Lifecycle {
             Input::Launched => self.launched(&mut effects),
             Input::LaunchFailed => self.launch_failed(&mut effects),
             Input::Exited => self.exited(&mut effects),
+            Input::Stuck => self.stuck(&mut effects),
             Input::GraceOver(number) => {
                 if number == self.run_number && self.phase == Phase::Running {
                     effects.push(Effect::Signal(SIGKILL));
@@ -336,6 +371,7 @@ impl Lifecycle {
             Phase::Cleaning => {
                 self.restarts.hold();
                 self.stoppers.push(ticket);
+                effects.push(Effect::Settle);
             }
             Phase::Waiting => {
                 self.restarts.hold();
@@ -370,6 +406,7 @@ impl Lifecycle {
 
     fn begin_stop(&mut self, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
         self.restarts.hold();
+        self.returns = false;
         let seconds = match grace {
             Grace::Seconds(seconds) => Some(seconds),
             Grace::Endless => None,
@@ -396,17 +433,55 @@ impl Lifecycle {
     }
 
     fn kill(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
+        let is_ending = ENDING.contains(&signal);
+        // Clients see a container that is started again and again as one that runs.
+        let is_between_runs = match self.phase {
+            Phase::Waiting => true,
+            Phase::Starting => self.automatic,
+            Phase::Cleaning => self.restarts.goes_on() || self.returns,
+            Phase::Idle | Phase::Running | Phase::Erasing | Phase::Gone => false,
+        };
         if self.phase == Phase::Running {
-            if ENDING.contains(&signal) {
+            if is_ending {
                 self.restarts.hold();
+                self.returns = false;
             }
             effects.push(Effect::Deliver { ticket, signal });
-            if ENDING.contains(&signal) {
+            if is_ending {
                 self.thaw(effects);
             }
+        } else if is_between_runs {
+            self.end_restarts(ticket, signal, effects);
         } else {
             effects.push(Effect::Outcome(ticket, Outcome::NotRunning));
         }
+    }
+
+    /// There is no process to send a signal to: whichever it is, the next process does not come, or gets it when it is there.
+    fn end_restarts(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
+        if self.phase != Phase::Starting || ENDING.contains(&signal) {
+            self.restarts.hold();
+            self.returns = false;
+        }
+        match self.phase {
+            Phase::Starting => {
+                self.pending_signals.push((signal, None));
+                if signal == SIGKILL {
+                    // Whoever removes it next must not find it running.
+                    return self.killers.push(ticket);
+                }
+            }
+            Phase::Cleaning => {
+                effects.push(Effect::Settle);
+                return self.killers.push(ticket);
+            }
+            Phase::Waiting => {
+                self.phase = Phase::Idle;
+                effects.push(Effect::Settle);
+            }
+            Phase::Idle | Phase::Running | Phase::Erasing | Phase::Gone => {}
+        }
+        effects.push(Effect::Outcome(ticket, Outcome::Done));
     }
 
     fn remove(&mut self, ticket: Ticket, force: bool, effects: &mut Vec<Effect>) {
@@ -457,11 +532,13 @@ impl Lifecycle {
         self.phase = Phase::Idle;
         self.pending_signals.clear();
         self.launch_restarts = false;
-        if std::mem::take(&mut self.automatic) {
+        let goes = self.auto_remove || !self.removers.is_empty();
+        if std::mem::take(&mut self.automatic) && (goes || !self.wait(effects)) {
             effects.push(Effect::Settle);
         }
         answer_all(&mut self.stoppers, Outcome::Done, effects);
-        if self.auto_remove || !self.removers.is_empty() {
+        answer_all(&mut self.killers, Outcome::Done, effects);
+        if goes {
             // Whoever hears of it finds it removed already.
             return self.erase(effects);
         }
@@ -495,20 +572,33 @@ impl Lifecycle {
             effects.push(Effect::Emit(LifeEvent::Stopped));
         }
         answer_all(&mut self.stoppers, Outcome::Done, effects);
+        answer_all(&mut self.killers, Outcome::Done, effects);
         if !self.removers.is_empty() || (self.auto_remove && self.restarters.is_empty()) {
             answer_all(&mut self.starters, Outcome::BeingRemoved, effects);
             answer_all(&mut self.restarters, Outcome::BeingRemoved, effects);
             self.erase(effects);
-        } else if !self.starters.is_empty() || !self.restarters.is_empty() {
+        } else if !self.starters.is_empty() || !self.restarters.is_empty() || self.returns {
+            // It ran, and whoever has it restarted wants it to run.
+            self.automatic = self.returns || !self.restarters.is_empty();
+            self.returns = false;
             self.relaunch(effects);
-        } else if let Some(milliseconds) = self.restarts.next() {
-            self.phase = Phase::Waiting;
-            self.wait_number += 1;
-            effects.push(Effect::ArmRestart {
-                number: self.wait_number,
-                milliseconds,
-            });
+        } else {
+            self.wait(effects);
         }
+    }
+
+    /// Waits for the next start, if the policy wants one.
+    fn wait(&mut self, effects: &mut Vec<Effect>) -> bool {
+        let Some(milliseconds) = self.restarts.next() else {
+            return false;
+        };
+        self.phase = Phase::Waiting;
+        self.wait_number += 1;
+        effects.push(Effect::ArmRestart {
+            number: self.wait_number,
+            milliseconds,
+        });
+        true
     }
 
     fn erase(&mut self, effects: &mut Vec<Effect>) {

@@ -11,6 +11,9 @@ use crate::model::services::LinkedService;
 /// Variables of the other container that are no news.
 const NO_NEWS: [&str; 2] = ["HOME", "PATH"];
 
+/// Ports that have variables of their own; where there are more, their rows have: the kernel takes some 2 MiB of variables.
+const MOST_SINGLES: usize = 4096;
+
 /// What a link looks like in an inspect: `/db:/web/database`.
 pub(crate) fn document(target: &str, own: &str, link: &TargetAlias) -> String {
     format!("/{target}:/{own}/{}", link.alias)
@@ -62,7 +65,8 @@ pub(crate) fn environment(
             format!("{stem}_PORT_END={}", last.0),
         ]);
     }
-    for (port, protocol) in ports {
+    let singles: &[Port] = if ports.len() > MOST_SINGLES { &[] } else { ports };
+    for (port, protocol) in singles {
         let stem = format!("{prefix}_PORT_{port}_{}", protocol.to_uppercase());
         variables.extend([
             format!("{stem}={protocol}://{address}:{port}"),

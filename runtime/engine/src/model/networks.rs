@@ -10,12 +10,14 @@ use berth_plan::ipam::{Pool, overlap};
 use berth_plan::{Endpoint, Endpoint6};
 use serde::{Deserialize, Serialize};
 
+use crate::model::address_pool::AddressPool;
 use crate::model::attachments::{Attachment, BRIDGE, BRIDGE_NETWORK_ID};
 use crate::model::container::Address;
+use crate::model::names::SHORT_ID;
 use crate::model::network_failure::{MAX_NETWORKS, NetworkFailure};
 use crate::model::subnet::Subnet;
 
-pub(crate) use attachment::attachments;
+pub(crate) use attachment::{attachments, name_predefined};
 pub(crate) use spec::{NetworkSpec, understand};
 
 /// The network of a container without one, and that of the host, as lists show them.
@@ -30,15 +32,29 @@ pub const PSEUDO: [(&str, &str); 2] = [
     ),
 ];
 
-/// Where subnets are taken from when nobody chooses one; Docker's. Each is cut into pieces of the second length.
-const POOLS: [((Ipv4Addr, u8), u8); 2] = [
-    ((Ipv4Addr::new(172, 16, 0, 0), 12), 16),
-    ((Ipv4Addr::new(192, 168, 0, 0), 16), 20),
+/// The name and the id of the predefined network without a bridge that a reference means: its name, or its id as lists
+/// print it, short or whole.
+#[must_use]
+pub fn pseudo(reference: &str) -> Option<(&'static str, &'static str)> {
+    PSEUDO
+        .into_iter()
+        .find(|(name, id)| reference == *name || reference.len() >= SHORT_ID && id.starts_with(reference))
+}
+
+/// Where subnets are taken from when nobody chooses one: Docker's pools, without the beginning, which is left to a dockerd beside.
+const POOLS: [AddressPool; 4] = [
+    AddressPool::new([172, 18, 0, 0], 15, 16),
+    AddressPool::new([172, 20, 0, 0], 14, 16),
+    AddressPool::new([172, 24, 0, 0], 13, 16),
+    AddressPool::new([192, 168, 0, 0], 16, 20),
 ];
 
 /// The option with the longest packet of a network, in bytes, and what the kernel takes for a bridge.
 const MTU: &str = "com.docker.network.driver.mtu";
 pub(crate) const MTUS: std::ops::RangeInclusive<u32> = 68..=65535;
+
+/// The option with the address of the host that ports are published at.
+const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 /// Characters of an interface's name; the kernel's limit.
 const INTERFACE_NAME: usize = 15;
@@ -91,6 +107,12 @@ impl Network {
     pub(crate) fn mtu(&self) -> Option<u32> {
         self.options.get(MTU)?.parse().ok()
     }
+
+    /// The address of the host that ports are published at when nobody says where; none for all of them.
+    pub(crate) fn host_binding(&self) -> Option<Ipv4Addr> {
+        let address: Ipv4Addr = self.options.get(HOST_BINDING)?.parse().ok()?;
+        (!address.is_unspecified()).then_some(address)
+    }
 }
 
 /// The IPv6 part of a network.
@@ -142,6 +164,8 @@ struct Owner {
 #[derive(Debug)]
 pub(crate) struct Networks {
     by_id: BTreeMap<String, Entry>,
+    pools: Vec<AddressPool>,
+    changes: u64,
 }
 
 impl Entry {
@@ -251,11 +275,21 @@ impl Networks {
     pub(crate) fn new(own: Network, recorded: Vec<Network>) -> Self {
         let mut networks = Self {
             by_id: BTreeMap::new(),
+            pools: POOLS.to_vec(),
+            changes: 0,
         };
         for network in std::iter::once(own).chain(recorded) {
             networks.insert(network, Stage::Ready);
         }
         networks
+    }
+
+    /// The same with these pools for further networks, unless there are none.
+    pub(crate) fn with_pools(mut self, pools: &[AddressPool]) -> Self {
+        if !pools.is_empty() {
+            self.pools = pools.to_vec();
+        }
+        self
     }
 
     /// Adds a network.
@@ -267,15 +301,23 @@ impl Networks {
             network,
         };
         self.by_id.insert(entry.network.id.clone(), entry);
+        self.changes += 1;
+    }
+
+    /// How often a network has come, gone or got ready.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Forgets a network.
     pub(crate) fn remove(&mut self, id: &str) -> Option<Network> {
+        self.changes += 1;
         self.by_id.remove(id).map(|entry| entry.network)
     }
 
     /// Says what happens with a network.
     pub(crate) fn set_stage(&mut self, id: &str, stage: Stage) {
+        self.changes += 1;
         if let Some(entry) = self.by_id.get_mut(id) {
             entry.stage = stage;
         }
@@ -354,14 +396,8 @@ impl Networks {
 
     /// A subnet that neither a network nor the host uses.
     pub(crate) fn free_subnet(&self, used: &[(Ipv4Addr, u8)]) -> Option<(Ipv4Addr, u8)> {
-        let pieces = POOLS.into_iter().flat_map(|((first, length), piece)| {
-            let count = 1_u32 << (piece - length);
-            let step = 1_u32 << (32 - u32::from(piece));
-            (0..count).map(move |number| (Ipv4Addr::from(u32::from(first) + number * step), piece))
-        });
-        // The beginning of the first pool is left to whoever runs beside.
-        let mut pieces = pieces.filter(|(address, _)| *address >= Ipv4Addr::new(172, 18, 0, 0));
-        pieces.find(|piece| !self.overlaps(*piece) && !used.iter().any(|other| overlap(*other, *piece)))
+        let mut subnets = self.pools.iter().flat_map(|pool| pool.subnets(0));
+        subnets.find(|subnet| !self.overlaps(*subnet) && !used.iter().any(|other| overlap(*other, *subnet)))
     }
 
     /// A name for the interface of a new network.
@@ -448,6 +484,7 @@ impl Networks {
                 ipv6,
                 link_local: wanted.link_local.clone(),
             }),
+            host_ip: network.host_binding(),
             endpoint_id,
         })
     }

@@ -8,6 +8,9 @@ const FIRST_DELAY: u64 = 100;
 /// The longest wait, in milliseconds.
 const LONGEST_DELAY: u64 = 60_000;
 
+/// The same after a start that failed. That costs little, and what it failed of may be over soon: a full disk, a missing file.
+const LONGEST_DELAY_OF_STARTS: u64 = 15_000;
+
 /// A run of this length ends a series of failures, in nanoseconds.
 const LASTING: i64 = 10_000_000_000;
 
@@ -52,6 +55,8 @@ pub(crate) struct Restarts {
     /// Somebody has stopped it.
     held: bool,
     failed: bool,
+    /// The last start came to nothing.
+    unstarted: bool,
 }
 
 impl Restarts {
@@ -62,6 +67,7 @@ impl Restarts {
             delay: FIRST_DELAY,
             held: false,
             failed: false,
+            unstarted: false,
         }
     }
 
@@ -100,9 +106,16 @@ impl Restarts {
     /// A run has ended, after so many nanoseconds.
     pub(crate) fn ended(&mut self, exit_code: i64, duration: i64) {
         self.failed = exit_code != 0;
+        self.unstarted = false;
         if duration >= LASTING {
             self.delay = FIRST_DELAY;
         }
+    }
+
+    /// A start has failed: there was no run.
+    pub(crate) fn not_started(&mut self) {
+        self.failed = true;
+        self.unstarted = true;
     }
 
     /// Whether there is to be another start.
@@ -120,9 +133,14 @@ impl Restarts {
         if !self.goes_on() {
             return None;
         }
-        let delay = self.delay;
+        let longest = if self.unstarted {
+            LONGEST_DELAY_OF_STARTS
+        } else {
+            LONGEST_DELAY
+        };
+        let delay = self.delay.min(longest);
         self.count += 1;
-        self.delay = (delay * 2).min(LONGEST_DELAY);
+        self.delay = (delay * 2).min(longest);
         Some(delay)
     }
 }
@@ -151,6 +169,20 @@ mod tests {
         assert_eq!(restarts.next(), None);
         restarts.begin();
         assert_eq!((restarts.count(), restarts.next()), (0, Some(100)));
+    }
+
+    #[test]
+    fn failed_starts_are_tried_again_more_often() {
+        let mut restarts = Restarts::new(Policy::OnFailure(0));
+        let mut waits = Vec::new();
+        for _ in 0..10 {
+            restarts.not_started();
+            waits.extend(restarts.next());
+        }
+        assert_eq!(
+            waits,
+            [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]
+        );
     }
 
     #[test]

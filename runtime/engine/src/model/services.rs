@@ -9,6 +9,7 @@ use berth_plan::{Protocol, ServicePort};
 use serde::{Deserialize, Serialize};
 
 use crate::model::network_failure::NetworkFailure;
+use crate::model::places::Places;
 
 /// Services that one container may be linked to; more are refused. Each has an address of its own.
 const MOST_SERVICES: u8 = 64;
@@ -24,8 +25,14 @@ pub trait Services: Debug + Send + Sync {
     /// The ports of a service, as its containers number them; none if there is no such service.
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)>;
 
-    /// Leads what comes on a socket to the service, until the future is dropped. It is called in the context of a Tokio runtime.
-    fn lead(&self, port: ServicePort, socket: RelaySocket) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+    /// Leads what comes on a socket to the service, until the future is dropped; each client takes one of the places. It is called in
+    /// the context of a Tokio runtime.
+    fn lead(
+        &self,
+        port: ServicePort,
+        socket: RelaySocket,
+        places: Places,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
 /// A service that a container is linked to.

@@ -55,7 +55,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>) {
 }
 
 async fn start(handle: &Handle, id: &str) {
-    if let Err(error) = handle.change(id, Change::Start).await {
+    if let Err(error) = handle.change(id, Change::StartByPolicy).await {
         tracing::warn!(container = id, %error, "container was not started with the engine");
     }
 }

@@ -1,9 +1,6 @@
 //! Starting and stopping an engine: puts the parts together and takes them apart.
 
 use std::collections::HashMap;
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -14,13 +11,14 @@ use berth_registry::Registries;
 use tokio::sync::{mpsc, watch};
 
 use crate::host::actions::{self, Actions, ChosenPorts, InitProgram, Shared};
-use crate::host::claims::{self, InstanceLock};
+use crate::host::claims::Claims;
 use crate::host::directories::Directories;
-use crate::host::dns::Resolvers;
+use crate::host::dns::{Residents, Resolvers};
 use crate::host::relays::Relays;
 use crate::host::roots::Roots;
 use crate::host::service_links::ServiceLinks;
 use crate::host::starts::Starts;
+use crate::host::upkeep;
 use crate::host::users;
 use crate::host::views::Views;
 use crate::host::volumes::Volumes;
@@ -29,16 +27,18 @@ use crate::model::error::EngineError;
 use crate::model::execs::Execs;
 use crate::model::inputs::{Change, Input};
 use crate::model::networks::{Network, Networks};
-use crate::model::registration::{Confirmation, Confirmed, Registration};
+use crate::model::registration::{Confirmations, Confirmed, Registrations};
 use crate::model::subnet::Subnet;
 use crate::service::boot;
 use crate::service::engine_handle::EngineHandle;
-use crate::service::event_loop::EventLoop;
+use crate::service::event_loop::{Announced, Answers, EventLoop, KnownNames};
 use crate::service::events::Events;
 use crate::service::handle::{Handle, QUEUE};
-use crate::service::own_subnet::own_subnet;
+use crate::service::own_id::own_id;
 use crate::service::records::Records;
 use crate::service::recover::{Recovered, recover};
+use crate::service::restore::restore;
+use crate::service::taken::{Taken, containers_dir};
 
 /// The built-in image's name.
 const BUILTIN: &str = "berth/hello:latest";
@@ -56,10 +56,12 @@ pub enum ShutdownMode {
 #[derive(Debug)]
 pub struct Engine {
     handle: EngineHandle,
-    registrations: watch::Receiver<Arc<Vec<Registration>>>,
+    registrations: watch::Receiver<Registrations>,
     confirmed: Arc<watch::Sender<Confirmed>>,
     event_loop: JoinHandle<()>,
-    _claims: InstanceLock,
+    /// Containers that run and are known to nobody.
+    strangers: Vec<String>,
+    _claims: Arc<Claims>,
 }
 
 /// What blocking preparation comes to.
@@ -68,11 +70,13 @@ struct Prepared {
     actions: Actions,
     facts: Arc<Facts>,
     events: Arc<Events>,
-    registrations: watch::Receiver<Arc<Vec<Registration>>>,
+    registrations: watch::Receiver<Registrations>,
     confirmed: Arc<watch::Sender<Confirmed>>,
     to_remove: Vec<String>,
     due: Vec<String>,
-    claims: InstanceLock,
+    strangers: Vec<String>,
+    claims: Arc<Claims>,
+    id: String,
 }
 
 impl Engine {
@@ -102,7 +106,7 @@ impl Engine {
             handle,
             prepared.actions,
             prepared.events,
-            config.data_dir.into(),
+            (config.data_dir.into(), prepared.id.into()),
             Registries::new(config.registries),
         );
         tokio::spawn(remove_outdated_builtins(handle.clone()));
@@ -111,6 +115,7 @@ impl Engine {
             registrations: prepared.registrations,
             confirmed: prepared.confirmed,
             event_loop,
+            strangers: prepared.strangers,
             _claims: prepared.claims,
         })
     }
@@ -123,14 +128,20 @@ impl Engine {
 
     /// All containers with ports that run or are started again, after every change.
     #[must_use]
-    pub fn registrations(&self) -> watch::Receiver<Arc<Vec<Registration>>> {
+    pub fn registrations(&self) -> watch::Receiver<Registrations> {
         self.registrations.clone()
     }
 
-    /// For the one announcer: by this it says what it has carried out.
+    /// The addresses of its containers.
     #[must_use]
-    pub fn confirmation(&self) -> Confirmation {
-        Confirmation::new(Arc::clone(&self.confirmed))
+    pub fn residents(&self) -> Residents {
+        self.handle.actions.shared.resolvers.residents()
+    }
+
+    /// For the announcer: by this it says what it has carried out.
+    #[must_use]
+    pub fn confirmations(&self) -> Confirmations {
+        Confirmations(Arc::clone(&self.confirmed))
     }
 
     /// Takes nothing more, and stops the containers if the mode says so. Whoever waits for one of them hears of its end.
@@ -139,10 +150,17 @@ impl Engine {
         if mode == ShutdownMode::StopAndTeardown {
             stop_all(&self.handle.handle, &busy).await;
         }
+        let in_use = !busy.is_empty() || self.strangers_run().await;
         Closed {
-            teardown: mode == ShutdownMode::StopAndTeardown || busy.is_empty(),
+            teardown: mode == ShutdownMode::StopAndTeardown || !in_use,
             engine: self,
         }
+    }
+
+    async fn strangers_run(&self) -> bool {
+        let (actions, strangers) = (self.handle.actions.clone(), self.strangers.clone());
+        let runs = move || strangers.iter().any(|id| actions.still_runs(id).is_ok());
+        self.handle.actions.blocking(runs).await.unwrap_or_default()
     }
 
     /// Stops the engine. Without a running container everything is torn down in either mode.
@@ -229,35 +247,20 @@ fn load_profile() {
     }
 }
 
-fn containers_dir(config: &EngineConfig) -> PathBuf {
-    config.data_dir.join("containers")
-}
-
-/// Makes what the engine needs, and finds out its subnet, which is kept there.
-fn make_directories(config: &EngineConfig) -> Result<Subnet, EngineError> {
-    make_directory(&config.data_dir, 0o710)?;
-    let subnet = own_subnet(config)?;
-    // The socket may be in there too, and its group has to reach it; what the keeper has is for root alone.
-    make_directory(&config.run_dir, 0o755)?;
-    make_directory(&keeper_dir(config), 0o700)?;
-    make_directory(&containers_dir(config), 0o710)?;
-    Ok(subnet)
-}
-
 fn prepare(
     config: &EngineConfig,
     runtime: tokio::runtime::Handle,
     inputs: mpsc::WeakSender<Input>,
 ) -> Result<Prepared, EngineError> {
-    let subnet = make_directories(config)?;
-    let claims = InstanceLock::take(users::lock_dir(config), &keeper_dir(config))?;
+    let taken = Taken::take(config)?;
+    let subnet = taken.subnet;
     load_profile();
     let (facts, users) = users::look_at_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
     let starts = Arc::new(Starts::default());
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
     let volumes = Volumes::open(&config.data_dir.join("volumes"))?.owned_by(config.users.map(IdMap::root));
-    let (launcher, adopted) = open_launcher(config, subnet, inputs.clone())?;
+    let (launcher, adopted, claims) = open_launcher(config, taken, inputs.clone())?;
     let actions = Actions {
         shared: Arc::new(Shared {
             launcher,
@@ -282,20 +285,14 @@ fn prepare(
             mtu: config.mtu,
         }),
     };
-    let mut networks = open_networks(config, subnet, &mut records, &actions)?;
-    actions.open_neighbour(&Network::own(subnet, &config.bridge));
-    let Recovered {
-        containers,
-        names,
-        to_remove,
-        due,
-    } = recover(&mut records, adopted, &actions, &mut networks)?;
-    let events = Arc::new(Events::new());
+    let (networks, recovered) = take_over(config, subnet, &mut records, adopted, &actions)?;
+    upkeep::begin(&actions.shared, &claims).map_err(EngineError::Thread)?;
+    let events = Arc::new(Events::default());
     let (registrations, published) = watch::channel(Arc::default());
     let confirmed = Arc::new(watch::Sender::new(None));
     let event_loop = EventLoop {
-        containers,
-        names,
+        containers: recovered.containers.into(),
+        names: recovered.names,
         execs: Execs::default(),
         networks,
         records,
@@ -304,8 +301,11 @@ fn prepare(
         registrations,
         confirmed: confirmed.subscribe(),
         waiting: HashMap::new(),
+        answers: Answers::default(),
         last_ticket: 0,
         closed: false,
+        known_names: KnownNames::default(),
+        announced: Announced::default(),
         records_due: false,
     };
     Ok(Prepared {
@@ -315,37 +315,51 @@ fn prepare(
         events,
         registrations: published,
         confirmed,
-        to_remove,
-        due,
+        to_remove: recovered.to_remove,
+        due: recovered.due,
+        strangers: recovered.strangers,
         claims,
+        id: own_id(&config.data_dir),
     })
 }
 
-/// The engine's own, and those on record.
-fn open_networks(
+/// What was there before: the networks, and the containers that run on.
+fn take_over(
     config: &EngineConfig,
     subnet: Subnet,
     records: &mut Records,
+    adopted: Vec<Adopted>,
     actions: &Actions,
-) -> Result<Networks, EngineError> {
+) -> Result<(Networks, Recovered), EngineError> {
+    restore(records, &actions.shared.directories, &adopted);
     let recorded = records.load_networks()?;
     for network in &recorded {
         actions.restore_network(network);
     }
-    Ok(Networks::new(Network::own(subnet, &config.bridge), recorded))
-}
-
-fn keeper_dir(config: &EngineConfig) -> PathBuf {
-    config.run_dir.join("keeper")
+    let own = Network::own(subnet, &config.bridge);
+    actions.open_neighbour(&own);
+    let mut networks = Networks::new(own, recorded).with_pools(&config.address_pools);
+    let recovered = recover(records, adopted, actions, &mut networks)?;
+    // Somebody may have taken something away from containers while there was no engine.
+    actions.shared.launcher.mend();
+    Ok((networks, recovered))
 }
 
 fn open_launcher(
     config: &EngineConfig,
-    subnet: Subnet,
+    taken: Taken,
     inputs: mpsc::WeakSender<Input>,
-) -> Result<(Launcher, Vec<Adopted>), EngineError> {
+) -> Result<(Launcher, Vec<Adopted>, Arc<Claims>), EngineError> {
+    let Taken {
+        claims,
+        subnet,
+        holdings,
+        lost,
+        keeper_dir,
+        turn,
+    } = taken;
     let host = HostConfig {
-        run_dir: keeper_dir(config),
+        run_dir: keeper_dir,
         executable: config.executable.clone(),
         bridge: BridgeConfig {
             name: config.bridge.clone(),
@@ -366,19 +380,8 @@ fn open_launcher(
             }));
         }
     };
-    let (launcher, adopted) = Launcher::open(host, on_report).map_err(EngineError::Host)?;
-    claims::own(&config.data_dir, &keeper_dir(config), &adopted)?;
-    Ok((launcher, adopted))
-}
-
-fn make_directory(path: &Path, mode: u32) -> Result<(), EngineError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(mode)
-        .create(path)
-        .map_err(|source| EngineError::Path {
-            path: path.to_owned(),
-            action: "making the directory",
-            source,
-        })
+    let (launcher, adopted) = Launcher::open(host, lost, on_report).map_err(EngineError::Host)?;
+    claims.write(&config.data_dir, &holdings, &adopted)?;
+    drop(turn);
+    Ok((launcher, adopted, Arc::new(claims)))
 }

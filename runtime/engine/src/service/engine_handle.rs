@@ -1,7 +1,6 @@
 //! The engine's one door: what others may ask of it. A call is a question or a change; what goes with a change, its events
 //! included, is decided here.
 
-mod build;
 mod commit;
 mod containers;
 mod described;
@@ -25,15 +24,15 @@ use tokio::sync::{RwLock, mpsc};
 
 use crate::host::actions::Actions;
 use crate::model::error::Failure;
+use crate::model::places::RelayPlaces;
 use crate::service::events::Events;
 use crate::service::handle::Handle;
 
-pub use build::BuildEvent;
 pub use commit::Commit;
 pub use containers::{Containers, ProcessTable};
 pub use execs::{BegunExec, Execs};
 pub use files::{Export, Files};
-pub use images::Images;
+pub use images::{Images, Import};
 use layer_jobs::LayerJobs;
 pub use layer_jobs::LayerStage;
 pub use networks::Networks;
@@ -43,7 +42,7 @@ pub use volumes::Volumes;
 pub use waiting::{Condition, Waiting};
 
 /// Tells how far a pull or push is. It ends when nobody hears of it any more.
-async fn tell_or_stop<T>(events: &mpsc::Sender<T>, event: T) -> Result<(), Failure> {
+pub(crate) async fn tell_or_stop<T>(events: &mpsc::Sender<T>, event: T) -> Result<(), Failure> {
     events.send(event).await.map_err(|_| Failure::Stopping)
 }
 
@@ -56,6 +55,7 @@ pub struct EngineHandle {
     /// Making a container reads an image, removing an image asks for its containers: never both at once.
     gate: Arc<RwLock<()>>,
     data_dir: Arc<Path>,
+    id: Arc<str>,
     registries: Registries,
     /// Layers that are on their way here.
     layers: Arc<LayerJobs>,
@@ -66,7 +66,7 @@ impl EngineHandle {
         handle: Handle,
         actions: Actions,
         events: Arc<Events>,
-        data_dir: Arc<Path>,
+        (data_dir, id): (Arc<Path>, Arc<str>),
         registries: Registries,
     ) -> Self {
         Self {
@@ -75,6 +75,7 @@ impl EngineHandle {
             events,
             gate: Arc::default(),
             data_dir,
+            id,
             registries,
             layers: Arc::default(),
         }
@@ -98,10 +99,22 @@ impl EngineHandle {
         &self.data_dir
     }
 
+    /// The engine's own id, which no other engine has.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
     /// What happened, and what happens.
     #[must_use]
     pub fn events(&self) -> &Events {
         &self.events
+    }
+
+    /// The places of clients that the engine itself passes on.
+    #[must_use]
+    pub fn relay_places(&self) -> &RelayPlaces {
+        self.actions.shared.relays.places()
     }
 
     /// Containers.

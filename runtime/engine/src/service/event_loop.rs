@@ -1,9 +1,23 @@
 //! The one owner of all containers: takes inputs one at a time, writes records, starts actions.
+//!
+//! ```text
+//!   requests, ends of processes, results of actions ──► input ──► life cycle ──► effects
+//!                                                                                  │
+//!        answers wait for the flush of the records ◄── records ◄───────────────────┤
+//!                            the input of the result ◄── action on a thread ◄──────┘
+//! ```
+//!
+//! Everything that takes time runs elsewhere and comes back as an input, so no request waits for another container. Locks around each
+//! container were the alternative: names, networks, links and ports belong to several containers at once, and every such change would
+//! need several locks in the right order.
 
+mod answers;
 mod configure;
 mod create;
 mod drain;
+mod entries;
 mod exec;
+mod found;
 mod health;
 mod joined;
 mod known_names;
@@ -30,27 +44,40 @@ use crate::model::inputs::{Command, Ended, Input, Reply};
 use crate::model::lifecycle::{self, Lifecycle, Outcome, Phase, Ticket};
 use crate::model::names::Names;
 use crate::model::networks::Networks;
-use crate::model::registration::{Confirmed, Registration};
+use crate::model::registration::{Confirmed, Registration, Registrations};
 use crate::model::restart::Policy;
 use crate::service::events::Events;
 use crate::service::records::Records;
+pub(crate) use answers::Answers;
+pub(crate) use entries::Entries;
+pub(crate) use found::Announced;
+pub(crate) use known_names::{KnownNames, ToldNames};
+
+/// Inputs that share a flush of the records at most. An answer waits for those that come after it.
+const SHARED_FLUSH: usize = 64;
 
 /// What the loop owns.
 #[derive(Debug)]
 pub(crate) struct EventLoop {
-    pub(crate) containers: BTreeMap<String, Entry>,
+    pub(crate) containers: Entries,
     pub(crate) names: Names,
     pub(crate) execs: Execs,
     pub(crate) networks: Networks,
     pub(crate) records: Records,
     pub(crate) actions: Actions,
     pub(crate) events: Arc<Events>,
-    pub(crate) registrations: watch::Sender<Arc<Vec<Registration>>>,
+    pub(crate) registrations: watch::Sender<Registrations>,
     /// What an announcer has made of them.
     pub(crate) confirmed: watch::Receiver<Confirmed>,
     pub(crate) waiting: HashMap<Ticket, Reply<Outcome>>,
+    /// Those that the disk is waited for.
+    pub(crate) answers: Answers,
     pub(crate) last_ticket: Ticket,
     pub(crate) closed: bool,
+    /// What the resolvers were told last.
+    pub(crate) known_names: KnownNames,
+    /// What the announcer was told last.
+    pub(crate) announced: Announced,
     /// `RecordsDue` is on its way.
     pub(crate) records_due: bool,
 }
@@ -65,6 +92,8 @@ pub(crate) struct Entry {
     pub(crate) early_exit: Option<Ended>,
     /// What its last launch failed of; whoever waits for that launch is told.
     pub(crate) failed: Option<LaunchFailureKind>,
+    /// Why it does not end, if it does not.
+    pub(crate) stuck: String,
     /// When its present run began. The wall clock may have jumped since.
     pub(crate) begun: Instant,
     /// How long it had run when its present probe began, in nanoseconds.
@@ -74,9 +103,15 @@ pub(crate) struct Entry {
     /// Whoever removes it wants its volumes without a name to go as well.
     pub(crate) drops_volumes: bool,
     /// Where it answered before the end of its run, while it is being started again.
-    pub(crate) returning: Option<Registration>,
+    pub(crate) returning: Option<Arc<Registration>>,
     /// How often its health has changed.
     pub(crate) damping: Damping,
+    /// How often it has ended by itself and was started again.
+    pub(crate) ends: Damping,
+    /// What was published of it last.
+    pub(crate) listed: Option<Arc<Registration>>,
+    /// What the resolvers know of it.
+    pub(crate) told_names: Option<ToldNames>,
 }
 
 impl Entry {
@@ -112,12 +147,16 @@ impl Entry {
             run: watch::Sender::new(state),
             early_exit: None,
             failed: None,
+            stuck: String::new(),
             begun,
             probed_at: 0,
             probes: 0,
             drops_volumes,
             returning: None,
-            damping: Damping::default(),
+            damping: Damping::of_health(),
+            ends: Damping::of_ends(),
+            listed: None,
+            told_names: None,
         }
     }
 
@@ -135,13 +174,25 @@ impl EventLoop {
         for id in self.containers.keys() {
             self.send_log(id);
         }
+        self.settle_records();
         while let Some(input) = inputs.blocking_recv() {
-            if matches!(input, Input::Halt) {
-                break;
+            let more = std::iter::from_fn(|| inputs.try_recv().ok());
+            for input in std::iter::once(input).chain(more).take(SHARED_FLUSH) {
+                if matches!(input, Input::Halt) {
+                    return self.end();
+                }
+                self.take(input);
             }
-            self.take(input);
+            self.settle_records();
         }
-        self.write_deferred();
+        self.end();
+    }
+
+    fn end(&mut self) {
+        self.flush();
+        if let Err(error) = self.records.sync() {
+            tracing::error!(%error, "the last records of containers could not be written");
+        }
     }
 
     /// Takes one input.
@@ -179,7 +230,7 @@ impl EventLoop {
             } => {
                 let changed = result.map_err(Failure::from);
                 let changed = changed.and_then(|()| self.options_changed(&id, &changes, true));
-                drop(reply.send(changed));
+                self.answer(reply, changed);
             }
             Input::Froze { id, ticket, done } => self.step(&id, lifecycle::Input::Froze { ticket, done }),
             Input::Thawed { id, ticket, done } => self.step(&id, lifecycle::Input::Thawed { ticket, done }),
@@ -189,11 +240,15 @@ impl EventLoop {
                 .for_each(|address| self.networks.release(address)),
             Input::Network(input) => self.network_input(input),
             Input::Hidden { id, done } => self.hidden(&id, done),
-            Input::RecordsDue => self.write_deferred(),
+            Input::RecordsDue => {
+                self.records_due = false;
+                self.flush();
+            }
             // The next engine starts it.
             Input::RestartDue { .. } if self.closed => {}
             Input::RestartDue { id, number } => self.step(&id, lifecycle::Input::RestartDue(number)),
             Input::GraceOver { id, number } => self.step(&id, lifecycle::Input::GraceOver(number)),
+            Input::Stuck { id, exits, reason } => self.stuck(&id, exits, reason),
             Input::ReturnOverdue { id, exits } => self.overdue(&id, exits),
             Input::ProbeDue { id, number } => self.probe_due(&id, number),
             Input::Probed {
@@ -211,7 +266,10 @@ impl EventLoop {
     fn command(&mut self, command: Command) {
         // A client that went away needs no answer.
         match command {
-            Command::Create { spec, reply } => drop(reply.send(self.create(*spec))),
+            Command::Create { spec, reply } => {
+                let created = self.create(*spec);
+                self.answer(reply, created);
+            }
             Command::Change {
                 reference,
                 change,
@@ -221,7 +279,10 @@ impl EventLoop {
                 reference,
                 name,
                 reply,
-            } => drop(reply.send(self.rename(&reference, &name))),
+            } => {
+                let renamed = self.rename(&reference, &name);
+                self.answer(reply, renamed);
+            }
             Command::Update {
                 reference,
                 changes,
@@ -232,7 +293,10 @@ impl EventLoop {
                 request,
                 moves,
                 reply,
-            } => drop(reply.send(self.configure(&reference, &request, moves))),
+            } => {
+                let configured = self.configure(&reference, &request, moves);
+                self.answer(reply, configured);
+            }
             Command::Find { reference, reply } => drop(reply.send(self.find(&reference))),
             Command::List { reply } => {
                 let mut all: Vec<_> = self
@@ -274,22 +338,11 @@ impl EventLoop {
         self.records.save(&self.containers[id].container)
     }
 
-    /// Changes a container, and its record a moment later: with the next one, or when there is none for some time. For what
-    /// the next engine finds out anyway.
-    fn update_later(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
+    /// The same for what the next engine finds out anyway, also after a power cut: no answer waits for the disk.
+    fn update_unawaited(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
         self.note(id, change);
-        let deferred = self.records.save_later(&self.containers[id].container);
-        self.log_unsaved(id, deferred);
-        if !std::mem::replace(&mut self.records_due, true) {
-            self.actions.arm_records();
-        }
-    }
-
-    fn write_deferred(&mut self) {
-        self.records_due = false;
-        if let Err(error) = self.records.write_deferred() {
-            tracing::error!(%error, "container records could not be written");
-        }
+        let noted = self.records.note(&self.containers[id].container);
+        self.log_unsaved(id, noted);
     }
 
     /// Changes a container as a client asks for, its record first: after a failure it is as it was.
@@ -343,21 +396,5 @@ impl EventLoop {
             }
             self.events.publish("volume", action, &volume.name, attributes);
         }
-    }
-
-    fn publish_registrations(&self) {
-        self.publish_names();
-        let running = self.containers.values().filter_map(|entry| {
-            let returning = entry.returning.clone();
-            returning.or_else(|| entry.container.registration())
-        });
-        let all: Vec<_> = running.collect();
-        self.registrations.send_if_modified(|published| {
-            let changed = **published != all;
-            if changed {
-                *published = Arc::new(all);
-            }
-            changed
-        });
     }
 }

@@ -1,58 +1,94 @@
 //! What happened lately, and those who want to hear of it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_wire::docker::{EventActor, EventMessage};
-use tokio::sync::broadcast;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 
 use crate::model::clock;
 
 /// How many events are kept for `since`; Docker's number. The oldest goes first.
 const KEPT: usize = 256;
 
-/// How many events a listener may lag behind before it is cut off.
-const LISTENER_LAG: usize = 1024;
+/// How many events may wait for a listener that does not take them. Then it gets these and no more, and sees that its channel has
+/// ended. Events are shared by all listeners: at the bound they have some tens of megabytes.
+const WAITING: usize = 65_536;
 
-/// The ring of recent events and the channel to listeners.
-#[derive(Debug)]
-pub struct Events {
-    kept: Mutex<VecDeque<Arc<EventMessage>>>,
-    sender: broadcast::Sender<Arc<EventMessage>>,
+/// Which events a listener wants.
+pub(crate) type Wanted = Box<dyn Fn(&EventMessage) -> bool + Send>;
+
+/// Recent events, and the way to listeners. Nobody who publishes waits for one.
+#[derive(Debug, Default)]
+pub struct Events(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// For `since`, the oldest first.
+    kept: VecDeque<Arc<EventMessage>>,
+    listeners: Vec<Listener>,
+}
+
+struct Listener {
+    wanted: Wanted,
+    sender: mpsc::Sender<Arc<EventMessage>>,
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Listener").finish_non_exhaustive()
+    }
 }
 
 impl Events {
-    pub(crate) fn new() -> Self {
-        Self {
-            kept: Mutex::new(VecDeque::with_capacity(KEPT)),
-            sender: broadcast::channel(LISTENER_LAG).0,
-        }
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes an event with the present time.
     pub(crate) fn publish(&self, kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>) {
         let event = Arc::new(message(kind, action, id, attributes, clock::now()));
-        // Sending under the lock keeps ring and channel in one order: `subscribe` misses nothing and sees nothing twice.
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() == KEPT {
-            kept.pop_front();
+        let mut state = self.state();
+        state.listeners.retain(|listener| {
+            if !(listener.wanted)(&event) {
+                return !listener.sender.is_closed();
+            }
+            match listener.sender.try_send(Arc::clone(&event)) {
+                Ok(()) => true,
+                Err(TrySendError::Closed(_)) => false,
+                Err(TrySendError::Full(_)) => {
+                    tracing::warn!(
+                        "{WAITING} events wait for a client that does not read them: it is cut off"
+                    );
+                    false
+                }
+            }
+        });
+        if state.kept.len() == KEPT {
+            state.kept.pop_front();
         }
-        kept.push_back(Arc::clone(&event));
-        // Nobody listening is no failure.
-        let _ = self.sender.send(event);
+        state.kept.push_back(event);
     }
 
-    /// The kept events and a receiver of all later ones.
+    /// The kept events and all later ones, as far as they are wanted. The channel ends when its listener was too slow.
     #[must_use]
-    pub fn subscribe(&self) -> (Vec<Arc<EventMessage>>, broadcast::Receiver<Arc<EventMessage>>) {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        (kept.iter().cloned().collect(), self.sender.subscribe())
+    pub fn subscribe(&self, wanted: Wanted) -> (Vec<Arc<EventMessage>>, mpsc::Receiver<Arc<EventMessage>>) {
+        let (sender, receiver) = mpsc::channel(WAITING);
+        let mut state = self.state();
+        let kept = state.kept.iter().filter(|event| wanted(event));
+        let kept = kept.cloned().collect();
+        state.listeners.push(Listener { wanted, sender });
+        (kept, receiver)
     }
 
     /// How many listen.
     #[must_use]
     pub fn listeners(&self) -> usize {
-        self.sender.receiver_count()
+        let state = self.state();
+        let open = state.listeners.iter();
+        open.filter(|listener| !listener.sender.is_closed()).count()
     }
 }
 
@@ -95,18 +131,44 @@ fn message(
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_ring_keeps_the_last_and_listeners_hear_the_rest() {
-        let events = Events::new();
-        for number in 0..300 {
+    fn number(events: &Events, numbers: std::ops::Range<usize>) {
+        for number in numbers {
             events.publish("container", "start", &number.to_string(), BTreeMap::new());
         }
-        let (kept, mut receiver) = events.subscribe();
-        assert_eq!(kept.len(), KEPT);
+    }
+
+    #[test]
+    fn the_ring_keeps_the_last_and_listeners_hear_the_rest() {
+        let events = Events::default();
+        number(&events, 0..300);
+        let (kept, mut receiver) = events.subscribe(Box::new(|event| event.actor.id != "299"));
+        assert_eq!(kept.len(), KEPT - 1);
         assert_eq!(kept[0].actor.id, "44");
+        number(&events, 299..301);
         events.publish("network", "connect", "n", BTreeMap::new());
+        assert_eq!(receiver.try_recv().expect("an event").actor.id, "300");
         let event = receiver.try_recv().expect("an event");
         assert_eq!((event.kind.as_str(), event.status.as_str()), ("network", ""));
+        assert_eq!(events.listeners(), 1);
+        drop(receiver);
+        assert_eq!(events.listeners(), 0);
+    }
+
+    #[test]
+    fn a_listener_that_pauses_for_too_long_gets_what_there_was_and_an_end() {
+        let events = Events::default();
+        let (_, mut slow) = events.subscribe(Box::new(|_| true));
+        let (_, mut awake) = events.subscribe(Box::new(|event| event.actor.id != "1"));
+        number(&events, 0..WAITING);
+        assert_eq!(events.listeners(), 2);
+        assert_eq!(awake.try_recv().expect("an event").actor.id, "0");
+        number(&events, WAITING..WAITING + 1);
+        assert_eq!(events.listeners(), 1);
+        let mut heard = 0;
+        while slow.try_recv().is_ok() {
+            heard += 1;
+        }
+        assert!(heard == WAITING && slow.is_closed());
     }
 
     #[test]

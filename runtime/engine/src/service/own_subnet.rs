@@ -1,12 +1,17 @@
 //! The addresses of an engine's own bridge: those that were asked for, or a subnet that the host does not use.
 
+use std::collections::hash_map::DefaultHasher;
 use std::fs;
+use std::hash::{Hash, Hasher};
 use std::io;
 use std::net::Ipv4Addr;
-use std::path::Path;
 
-use berth_exec::netlink::{Taken, taken_subnets};
+use berth_exec::netlink::{Taken, subnet_of_bridge, taken_subnets};
+use berth_plan::ipam::overlap;
 
+use crate::host::random::new_id;
+use crate::host::small_files::write_whole;
+use crate::model::address_pool::AddressPool;
 use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
 use crate::model::subnet::Subnet;
@@ -14,11 +19,24 @@ use crate::model::subnet::Subnet;
 /// Where the choice is kept, in the data directory.
 const FILE: &str = "subnet";
 
-/// What engines had before they chose, and what comes first still.
-const USUAL: u8 = 29;
+/// What engines had before they chose.
+const FIRST: Subnet = Subnet {
+    network: Ipv4Addr::new(172, 29, 0, 0),
+    prefix_len: 16,
+};
 
-/// Others of 172.16.0.0/12, each a /16. The beginning is left to docker.
-const OTHERS: [u8; 7] = [30, 31, 28, 27, 26, 25, 24];
+/// Where a new engine looks for a subnet, one after the other. Docker begins elsewhere. Each subnet has room for four times the
+/// containers that the kernel connects to one bridge.
+const POOLS: [AddressPool; 2] = [
+    AddressPool::new([172, 24, 0, 0], 13, 20),
+    AddressPool::new([192, 168, 0, 0], 16, 20),
+];
+
+/// Where hosts keep the number that no other host has.
+const MACHINE_IDS: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
+
+/// Its length in hexadecimal digits. Before the first boot of a copied disk there is another word.
+const MACHINE_ID: usize = 32;
 
 /// The subnet of the engine with this configuration. Its data directory is there.
 pub(crate) fn own_subnet(config: &EngineConfig) -> Result<Subnet, EngineError> {
@@ -30,60 +48,86 @@ pub(crate) fn own_subnet(config: &EngineConfig) -> Result<Subnet, EngineError> {
         let path = path.clone();
         move |source| EngineError::Path { path, action, source }
     };
-    match fs::read_to_string(&path) {
+    let is_lost = match fs::read_to_string(&path) {
+        // A full disk or a power cut has taken it from an older berth: the bridge may tell.
+        Ok(kept) if kept.trim().is_empty() => true,
         Ok(kept) => return Ok(kept.trim().parse()?),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("reading")(error)),
-        Err(_) => {}
-    }
-    let has_run = config
-        .data_dir
-        .join(crate::service::records::VERSION_FILE)
-        .exists();
-    let chosen = if has_run {
-        piece(USUAL)
-    } else {
-        let taken = taken_subnets().map_err(|error| EngineError::Host(error.into()))?;
-        let bridge = Path::new("/sys/class/net").join(&config.bridge);
-        choose(&taken, bridge.exists())
+        Err(_) => false,
     };
-    let text = format!("{}/{}\n", chosen.network, chosen.prefix_len);
-    fs::write(&path, text).map_err(failed("writing"))?;
+    let has_run = !is_lost
+        && config
+            .data_dir
+            .join(crate::service::records::VERSION_FILE)
+            .exists();
+    let chosen = if has_run {
+        FIRST
+    } else {
+        first_subnet(config, is_lost)?
+    };
+    write_whole(&path, format!("{chosen}\n").as_bytes()).map_err(failed("writing"))?;
     Ok(chosen)
 }
 
-fn piece(number: u8) -> Subnet {
-    Subnet {
-        network: Ipv4Addr::new(172, number, 0, 0),
-        prefix_len: 16,
+/// That of a bridge of this name which an engine has left, or the first free one from a place that is another on another host:
+/// addresses of containers travel, and should mean one container.
+fn first_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineError> {
+    let failed = |error: berth_exec::NetworkError| EngineError::Host(error.into());
+    if let Some(left) = subnet_of_bridge(&config.bridge).map_err(failed)? {
+        return Ok(Subnet {
+            network: left.address,
+            prefix_len: left.prefix_len,
+        });
     }
-}
-
-/// The first free one. A bridge of the engine's name that is there already has its address from an engine before: that one.
-fn choose(taken: &[Taken], has_bridge: bool) -> Subnet {
-    let pieces = || std::iter::once(USUAL).chain(OTHERS).map(piece);
-    let of_bridge = |subnet: &Subnet| {
-        has_bridge
-            && taken
-                .iter()
-                .any(|taken| (taken.address, taken.prefix_len) == (subnet.gateway(), subnet.prefix_len))
+    let taken = taken_subnets().map_err(failed)?;
+    // Only those berths could lose it that took this one first, and had no pools.
+    if is_lost && is_free(FIRST, &taken) {
+        return Ok(FIRST);
+    }
+    let machine = MACHINE_IDS
+        .iter()
+        .find_map(|path| machine_id(&fs::read_to_string(path).ok()?));
+    // The choice is kept, so that any will do once.
+    let place = place(&machine.unwrap_or_else(new_id), &config.bridge);
+    let pools = match &config.address_pools[..] {
+        [] => &POOLS[..],
+        pools => pools,
     };
-    let is_free = |subnet: &Subnet| !taken.iter().any(|taken| overlaps(*subnet, *taken));
-    // Where all are taken the usual one is refused with the name of what has it.
-    pieces()
-        .find(of_bridge)
-        .or_else(|| pieces().find(is_free))
-        .unwrap_or(piece(USUAL))
+    Ok(choose(pools, &taken, place))
 }
 
-fn overlaps(subnet: Subnet, taken: Taken) -> bool {
-    let shorter = subnet.prefix_len.min(taken.prefix_len);
-    let first =
-        |address: Ipv4Addr| u32::from(address) & u32::MAX.checked_shl(32 - u32::from(shorter)).unwrap_or(0);
-    first(subnet.network) == first(taken.address)
+fn machine_id(text: &str) -> Option<String> {
+    let id = text.trim();
+    let is_one = id.len() == MACHINE_ID && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_one.then(|| id.to_owned())
+}
+
+/// Where to begin. Engines beside each other have bridges of other names: one that is away finds its subnet free again.
+fn place(machine: &str, bridge: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (machine, bridge).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The first free one from this place on.
+fn choose(pools: &[AddressPool], taken: &[Taken], place: u64) -> Subnet {
+    let subnets = pools.iter().flat_map(|pool| pool.subnets(place));
+    let mut subnets = subnets.map(|(network, prefix_len)| Subnet { network, prefix_len });
+    let usual = subnets.clone().next().unwrap_or(FIRST);
+    // Where all are taken the usual one is as good as any, and is refused with the name of an interface that has it.
+    subnets.find(|subnet| is_free(*subnet, taken)).unwrap_or(usual)
+}
+
+fn is_free(subnet: Subnet, taken: &[Taken]) -> bool {
+    let own = (subnet.network, subnet.prefix_len);
+    let mut all = taken.iter().map(|taken| (taken.address, taken.prefix_len));
+    !all.any(|taken| overlap(own, taken))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn taken(address: [u8; 4], prefix_len: u8) -> Taken {
@@ -93,23 +137,43 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_first_free_subnet_is_taken() {
-        assert_eq!(choose(&[], false), piece(29));
-        let vpn = taken([172, 29, 4, 7], 24);
-        assert_eq!(choose(&[vpn], false), piece(30));
-        assert_eq!(choose(&[vpn, taken([172, 30, 0, 0], 15)], false), piece(28));
-        assert_eq!(
-            choose(&[taken([172, 16, 0, 0], 12)], false),
-            piece(29),
-            "refused later"
-        );
+    fn chosen(taken: &[Taken], place: u64) -> String {
+        choose(&POOLS, taken, place).to_string()
     }
 
     #[test]
-    fn a_bridge_that_is_there_keeps_its_address() {
-        let own = taken([172, 30, 0, 1], 16);
-        assert_eq!(choose(&[own], true), piece(30));
-        assert_eq!(choose(&[own], false), piece(29));
+    fn the_first_free_subnet_is_taken() {
+        assert_eq!(chosen(&[], 0), "172.24.0.0/20");
+        assert_eq!(chosen(&[], 127), "172.31.240.0/20");
+        assert_eq!(chosen(&[], 128 + 17), "172.25.16.0/20");
+        let vpn = taken([172, 24, 4, 7], 24);
+        assert_eq!(chosen(&[vpn], 0), "172.24.16.0/20");
+        // After the last one comes the first.
+        assert_eq!(chosen(&[vpn, taken([172, 31, 0, 0], 16)], 127), "172.24.16.0/20");
+        let old = taken([172, 29, 0, 1], 16);
+        assert_eq!(chosen(&[old], 5 * 16 + 3), "172.30.0.0/20");
+        let office = taken([172, 16, 0, 0], 12);
+        assert_eq!(chosen(&[office], 18), "192.168.32.0/20");
+        let all = [office, taken([192, 168, 0, 0], 16)];
+        assert_eq!(chosen(&all, 3), "172.24.48.0/20", "refused later");
+    }
+
+    #[test]
+    fn hosts_and_bridges_begin_at_other_places() {
+        let machines = (0..64_u32).map(|number| format!("{number:032x}"));
+        let chosen: BTreeSet<String> = machines.map(|id| chosen(&[], place(&id, "berth0"))).collect();
+        assert!(chosen.len() > 32, "{chosen:?}");
+        let machine = "3d1219c7c4c5404aaa1f6d2a48adfda4";
+        assert_eq!(place(machine, "berth0"), place(machine, "berth0"));
+        assert_ne!(place(machine, "berth0"), place(machine, "berth1"));
+    }
+
+    #[test]
+    fn only_a_number_counts_as_a_machines() {
+        let id = "3d1219c7c4c5404aaa1f6d2a48adfda4";
+        assert_eq!(machine_id(&format!("{id}\n")).as_deref(), Some(id));
+        for other in ["", "uninitialized\n", "3d12"] {
+            assert_eq!(machine_id(other), None);
+        }
     }
 }

@@ -7,7 +7,7 @@ use berth_exec::Adopted;
 use crate::host::actions::Actions;
 use crate::model::build::STEP_LABEL;
 use crate::model::clock;
-use crate::model::container::{Container, NetworkState, Run, Status};
+use crate::model::container::{Container, NetworkState, Run, Status, UNSEEN};
 use crate::model::error::RecordError;
 use crate::model::inputs::Ended;
 use crate::model::names::Names;
@@ -16,11 +16,8 @@ use crate::model::restart::Policy;
 use crate::service::event_loop::Entry;
 use crate::service::records::Records;
 
-/// The exit code of a run whose end nobody saw; Docker's.
-const UNSEEN: i64 = 255;
-
 /// The state to begin with.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Recovered {
     pub(crate) containers: BTreeMap<String, Entry>,
     pub(crate) names: Names,
@@ -28,6 +25,8 @@ pub(crate) struct Recovered {
     pub(crate) to_remove: Vec<String>,
     /// Containers that their policy starts with the engine.
     pub(crate) due: Vec<String>,
+    /// Containers that run and are known to nobody.
+    pub(crate) strangers: Vec<String>,
 }
 
 /// Compares records and keeper. Runs before the event loop, may block.
@@ -41,12 +40,7 @@ pub(crate) fn recover(
         .into_iter()
         .map(|adopted| (adopted.id.clone(), adopted))
         .collect();
-    let mut found = Recovered {
-        containers: BTreeMap::new(),
-        names: Names::default(),
-        to_remove: Vec::new(),
-        due: Vec::new(),
-    };
+    let mut found = Recovered::default();
     let mut removed = actions.shared.directories.out_of_sight();
     let nobody_knows = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
@@ -108,23 +102,32 @@ pub(crate) fn recover(
     for id in removed {
         actions.erase(&id, false);
     }
-    end_strays(adopted, actions);
+    strays(adopted, actions, &mut found);
     Ok(found)
 }
 
-/// Those that the keeper holds and no record tells of.
-fn end_strays(strays: BTreeMap<String, Adopted>, actions: &Actions) {
-    for stray in strays.into_values() {
+/// What the keeper has and no record tells of.
+fn strays(adopted: BTreeMap<String, Adopted>, actions: &Actions, found: &mut Recovered) {
+    for stray in adopted.into_values() {
         if stray.inside.is_some() {
             // It runs on to its own end or its container's; nobody can ask for it any more.
             actions.forget(&stray.id);
-            continue;
+        } else if stray.exit.is_some() || found.containers.contains_key(&stray.id) {
+            tracing::warn!(
+                container = stray.id,
+                "the keeper holds a container that was not to run any more; it is killed"
+            );
+            actions.kill_stray(&stray.id, stray.exit.is_none());
+        } else {
+            // Whoever has lost its record has not asked for its end.
+            tracing::warn!(
+                container = stray.id,
+                pid = stray.pid,
+                "a container runs and no record tells of it: it is left alone; \
+                 to have it back put the records back and start the engine again, to end it kill its process"
+            );
+            found.strangers.push(stray.id);
         }
-        tracing::warn!(
-            container = stray.id,
-            "the keeper holds a container that nobody knows; it is killed"
-        );
-        actions.kill_stray(&stray.id, stray.exit.is_none());
     }
 }
 
@@ -202,6 +205,7 @@ fn runs_on(container: &mut Container, pid: i64, started_at: i64, actions: &Actio
         let ports = run.place.as_ref().map(|place| place.ports.as_slice());
         actions.relay(container, ports.unwrap_or_default());
     }
+    actions.keep_places(container);
     if named {
         actions.reopen_names(container);
     } else {

@@ -76,7 +76,7 @@ impl Drop for NewNetwork {
         drop(namespaces);
         // Its address may be somebody else's soon.
         if let Err(error) = netlink::disconnect(&endpoint.host_interface) {
-            tracing::error!(interface = endpoint.host_interface, %error, "a network that nobody needs is still there");
+            tracing::error!(interface = endpoint.host_interface, %error, "an unused network interface could not be removed");
         }
     }
 }

@@ -16,11 +16,9 @@ use crate::log::{Stream, frame_header};
 /// The most clients at a time, of all containers; the next one is refused.
 const MAX_CLIENTS: usize = 2048;
 
-/// With more than this waiting for a client, in bytes, its container's output is not read until it has caught up.
+/// With more than this waiting for a client, in bytes, the output of its process is not read until it has caught up: the process
+/// waits as at a pipe, for as long as the client is there. All others go on.
 const FULL: usize = 256 * 1024;
-
-/// How long a client may take nothing while something waits for it; then it is cut off, and its container goes on.
-const STALL: Duration = Duration::from_secs(10);
 
 /// A client that has closed both directions is seen to close one first. Only one that keeps the other open for this long
 /// has ended its input.
@@ -38,38 +36,17 @@ pub(super) struct Client {
     /// It wants no frames.
     raw: bool,
     waiting: Vec<u8>,
-    /// Since when it has taken nothing.
-    stalled: Option<Instant>,
     /// When it closed its direction.
     half_closed: Option<Instant>,
     input_over: bool,
-    /// Goes when nothing waits for it any more.
+    /// Its process has ended: it goes when nothing waits for it any more.
     leaving: bool,
 }
 
-/// Why a client goes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CloseReason {
-    /// It went by itself, or could not be kept.
-    Left,
-    /// It was too slow.
-    Cut,
-    /// Its container has ended, or will never be.
-    Done,
-}
-
 impl Client {
-    pub(super) fn is_full(&self) -> bool {
-        self.waiting.len() > FULL
-    }
-
-    pub(super) fn is_late(&self, now: Instant) -> bool {
-        self.stalled
-            .is_some_and(|since| now.duration_since(since) >= STALL)
-    }
-
-    pub(super) fn is_timed(&self) -> bool {
-        self.stalled.is_some()
+    /// Whether this process has to wait for it. What comes after the process under the same name owes it nothing.
+    pub(super) fn holds_up(&self, id: &str) -> bool {
+        self.id == id && !self.leaving && self.waiting.len() > FULL
     }
 
     fn wants(&self, stream: Stream) -> bool {
@@ -95,11 +72,6 @@ impl Client {
             }
         }
         self.waiting.drain(..sent);
-        if self.waiting.is_empty() {
-            self.stalled = None;
-        } else if sent > 0 || self.stalled.is_none() {
-            self.stalled = Some(Instant::now());
-        }
         Ok(())
     }
 }
@@ -134,7 +106,6 @@ impl Keeper {
             stderr,
             raw,
             waiting: Vec::new(),
-            stalled: None,
             half_closed: None,
             input_over: false,
             leaving: false,
@@ -187,7 +158,7 @@ impl Keeper {
         if flags.intersects(EventFlags::HUP | EventFlags::ERR) {
             // What it said before it went is still the container's.
             while self.read_client(number) {}
-            self.remove_client(number, CloseReason::Left);
+            self.remove_client(number);
         }
     }
 
@@ -202,7 +173,7 @@ impl Keeper {
         let Some(input) = &mut container.input else {
             return false;
         };
-        if !client.stdin || client.input_over || !input.waiting.is_empty() || input.ending {
+        if !client.stdin || client.input_over || client.leaving || !input.waiting.is_empty() || input.ending {
             return false;
         }
         match recv(&client.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
@@ -272,28 +243,28 @@ impl Keeper {
             return;
         };
         if client.flush().is_err() {
-            return self.remove_client(number, CloseReason::Left);
+            return self.remove_client(number);
         }
         if client.leaving && client.waiting.is_empty() {
-            return self.remove_client(number, CloseReason::Done);
+            return self.remove_client(number);
         }
-        self.timed |= client.is_timed();
         let id = client.id.clone();
         self.listen_to(number);
         self.regulate(&id);
     }
 
-    /// The container has ended: its clients go as soon as they have got everything.
+    /// The container has ended, or will never be: its clients go as soon as they have got everything.
     pub(super) fn end_clients(&mut self, id: &str) {
         for number in self.clients_of(id) {
             if let Some(client) = self.clients.get_mut(&number) {
                 client.leaving = true;
+                client.half_closed = None;
             }
             self.flush_client(number);
         }
     }
 
-    pub(super) fn remove_client(&mut self, number: u64, gone: CloseReason) {
+    pub(super) fn remove_client(&mut self, number: u64) {
         let Some(client) = self.clients.remove(&number) else {
             return;
         };
@@ -303,7 +274,8 @@ impl Keeper {
             let input = container.input.as_ref();
             runs && input.is_some_and(|input| input.kind == Stdin::Once)
         };
-        if gone != CloseReason::Done && client.stdin && self.containers.get(&client.id).is_some_and(once) {
+        let is_heard = client.stdin && !client.leaving;
+        if is_heard && self.containers.get(&client.id).is_some_and(once) {
             self.end_input(&client.id);
         }
         self.regulate(&client.id);

@@ -210,11 +210,13 @@ impl Container {
         }
     }
 
-    /// Keeps whole records, if anything is kept.
-    pub(super) fn append(&mut self, records: &[u8]) {
-        if let Some(log) = &mut self.log {
-            log.append(records);
-        }
+    /// Keeps whole records, if anything is kept. True when lines are missing of which the log has yet to tell.
+    pub(super) fn append(&mut self, records: &[u8]) -> bool {
+        let Some(log) = &mut self.log else {
+            return false;
+        };
+        log.append(records);
+        log.lacks_lines()
     }
 
     pub(super) fn was_killed_for_memory(&self) -> bool {

@@ -8,7 +8,6 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with};
 
 use super::Keeper;
-use super::client::CloseReason;
 use super::container::{Container, Phase};
 use super::poller::{Source, Token};
 use crate::channel;
@@ -116,8 +115,16 @@ impl Keeper {
                 stdout,
                 stderr,
                 raw,
+                patient,
             } => match self.attach(&id, [stdin, stdout, stderr, raw]) {
-                Ok(Some(socket)) => self.answer_with(number, Response::Done, Some(socket)),
+                Ok(Some(socket)) => {
+                    let answer = if patient {
+                        Response::Attached
+                    } else {
+                        Response::Done
+                    };
+                    self.answer_with(number, answer, Some(socket));
+                }
                 Ok(None) | Err(_) => self.answer(number, Response::TooManyClients),
             },
             Ask::Resize { id, rows, columns } => {
@@ -146,16 +153,11 @@ impl Keeper {
             Some(container) => match container.phase {
                 Phase::Starting { .. } | Phase::Running | Phase::Failed => container.forgotten = true,
                 Phase::Ended(_) => {
-                    self.containers.remove(id);
+                    self.take_out(id);
                 }
             },
-            None => {
-                let waiting = self.clients.iter().filter(|(_, client)| client.id == id);
-                let waiting: Vec<u64> = waiting.map(|(number, _)| *number).collect();
-                for number in waiting {
-                    self.remove_client(number, CloseReason::Done);
-                }
-            }
+            // What one that has been said is still on its way to slow clients.
+            None => self.end_clients(id),
         }
     }
 

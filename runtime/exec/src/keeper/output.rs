@@ -44,7 +44,7 @@ impl Keeper {
         let mut records = Vec::new();
         let time = rfc3339(SystemTime::now());
         container.output(stream).lines.push(bytes, &time, &mut records);
-        container.append(&records);
+        self.timed |= container.append(&records);
         self.hand_out(id, stream, count);
         true
     }
@@ -61,7 +61,7 @@ impl Keeper {
         pipe.forget(&mut self.poller);
         let mut records = Vec::new();
         output.lines.finish(&rfc3339(SystemTime::now()), &mut records);
-        container.append(&records);
+        self.timed |= container.append(&records);
     }
 
     /// Everything that a container said before it ended.
@@ -82,10 +82,7 @@ impl Keeper {
 
     /// Outputs of a container are read unless a client has too much waiting.
     pub(super) fn regulate(&mut self, id: &str) {
-        let full = self
-            .clients
-            .values()
-            .any(|client| client.id == id && client.is_full());
+        let full = self.clients.values().any(|client| client.holds_up(id));
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };

@@ -9,9 +9,7 @@ use super::Launcher;
 use crate::error::ExecError;
 use crate::facts::cgroup_layout;
 use crate::host::{self, Freezer, Usage};
-
-/// The keeper's control group, below the engine's. No container has such an id.
-const KEEPER: &str = "keeper";
+use crate::keepers;
 
 impl Launcher {
     /// Stops every process of a container where it is. Returns when they have stopped.
@@ -43,7 +41,7 @@ impl Launcher {
     /// # Errors
     /// The file that the kernel refused; those before it have been written.
     pub fn set_limits(&self, steps: &[HostStep]) -> Result<(), ExecError> {
-        host::carry_out(steps, &self.config.table, None)
+        host::carry_out(steps, &self.published, None)
             .map(drop)
             .map_err(|failed| failed.source)
     }
@@ -119,7 +117,7 @@ impl Launcher {
 
 /// Where the keeper is: of version 1 only the trees without controllers, by which service managers know their processes.
 pub(super) fn of_keeper(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
-    let group = Path::new(parent.trim_start_matches('/')).join(KEEPER);
+    let group = Path::new(parent.trim_start_matches('/')).join(keepers::GROUP);
     Ok(match cgroup_layout()? {
         CgroupLayout::V1 { hierarchies } => hierarchies
             .iter()

@@ -1,8 +1,10 @@
 //! Finding the keeper by its socket, or starting one from a sealed copy of the executable.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -20,16 +22,13 @@ use super::connection::Connection;
 use super::{HostConfig, Report, groups};
 use crate::error::ExecError;
 use crate::host;
+use crate::keeper::NAME;
+use crate::keepers::{LivingKeeper, SOCKET};
 use crate::memfd::seal;
 use crate::protocol::Known;
 
-const SOCKET: &str = "keeper.sock";
-
 /// What makes an executable a keeper.
 const MODE: &str = "__keeper";
-
-/// What lists of processes show.
-const NAME: &str = "berth-keeper";
 
 /// Permission bits of everybody but the owner.
 const OTHERS: u32 = 0o077;
@@ -41,9 +40,11 @@ const TRIES: u32 = 3;
 const BACKLOG: i32 = 8;
 
 /// The keeper, if it is a child of this process.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct KeeperProcess {
     child: Option<Child>,
+    /// One whose socket somebody has deleted, until it is connected to.
+    lost: Option<LivingKeeper>,
 }
 
 /// The directory of the socket, checked and held open.
@@ -53,6 +54,10 @@ struct SocketDirectory {
 }
 
 impl KeeperProcess {
+    pub(super) fn new(lost: Option<LivingKeeper>) -> Self {
+        Self { child: None, lost }
+    }
+
     /// Connects to the keeper of the directory; one is started when there is none.
     pub(super) fn connect(
         &mut self,
@@ -62,7 +67,17 @@ impl KeeperProcess {
         let place = SocketDirectory::open(&config.run_dir)?;
         let mut outcome = Err(ExecError::KeeperGone);
         for _ in 0..TRIES {
-            let socket = match place.connect()? {
+            let found = match (place.connect()?, self.lost.take()) {
+                (None, Some(lost)) => {
+                    tracing::warn!(
+                        process = lost.pid(),
+                        "the keeper's socket was deleted: it is found without"
+                    );
+                    place.connect_to(lost.address())?
+                }
+                (found, _) => found,
+            };
+            let socket = match found {
                 Some(socket) => socket,
                 None => self.start(&place, &config.executable)?,
             };
@@ -99,7 +114,7 @@ impl KeeperProcess {
         let program = sealed_copy(executable).map_err(ExecError::path("copying", executable))?;
         let path = format!("/proc/self/fd/{}", program.as_raw_fd());
         let child = Command::new(&path)
-            .arg0(NAME)
+            .arg0(OsStr::from_bytes(NAME.to_bytes()))
             .arg(MODE)
             .env_clear()
             .current_dir("/")
@@ -177,9 +192,13 @@ impl SocketDirectory {
 
     /// None when nobody listens.
     fn connect(&self) -> Result<Option<OwnedFd>, ExecError> {
+        self.connect_to(self.address())
+    }
+
+    fn connect_to(&self, address: Result<SocketAddrUnix, Errno>) -> Result<Option<OwnedFd>, ExecError> {
         let failed = || ExecError::path("connecting to", &self.path);
         let socket = socket().map_err(failed())?;
-        let connected = self.address().and_then(|address| connect(&socket, &address));
+        let connected = address.and_then(|address| connect(&socket, &address));
         match connected {
             Err(Errno::NOENT | Errno::CONNREFUSED) => return Ok(None),
             result => result.map_err(failed())?,

@@ -2,19 +2,22 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::Instant;
 
 use berth_plan::{Endpoint, HostStep, Plan, ServicePort};
 
 use super::{Launcher, lock};
 use crate::conntrack;
-use crate::dns_sockets::{NameSockets, open_names};
+use crate::dns_sockets::{NameSockets, open_names, open_neighbour};
 use crate::error::ExecError;
 use crate::firewall;
 use crate::host;
 use crate::netlink;
 use crate::nft::{self, NetworkConfig};
+use crate::places::Inside;
 use crate::ports::RelaySocket;
+use crate::published_ports::PortRow;
 use crate::service_sockets::{ServiceSocket, open_services};
 
 impl Launcher {
@@ -27,14 +30,16 @@ impl Launcher {
         let name = &network.bridge.name;
         let mut all = networks.clone();
         all.retain(|other| other.bridge.name != *name);
-        all.push(network.clone());
-        let new = netlink::ensure_bridge(&network.bridge)?;
-        let ipv6 = match network.ipv6 {
-            Some((address, prefix_len)) => netlink::add_ipv6(name, address, prefix_len),
-            None => Ok(()),
+        let is_known = all.len() < networks.len();
+        let new = self.bridges.make(network)?;
+        let table = &self.config.table;
+        let ruled = if is_known {
+            nft::ensure_networks(table, &[&all[..], std::slice::from_ref(network)].concat())
+        } else {
+            nft::add_network(table, &all, network)
         };
-        let made = ipv6.and_then(|()| nft::ensure_networks(&self.config.table, &all));
-        if let Err(error) = made {
+        all.push(network.clone());
+        if let Err(error) = ruled {
             // One that was there may have running containers on it.
             if new {
                 drop(netlink::remove_bridge(&network.bridge, network.ipv6));
@@ -77,10 +82,39 @@ impl Launcher {
     ///
     /// # Errors
     /// When it does not run any more, or the kernel refuses.
-    pub fn join(&self, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
+    pub fn join(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
         let namespace = netlink::namespace_of(pid)?;
         self.forget_old_flows(endpoint.addresses());
-        Ok(netlink::join(namespace.as_fd(), endpoint)?)
+        netlink::join(namespace.as_fd(), endpoint)?;
+        self.places.add(id, pid, endpoint.clone());
+        Ok(())
+    }
+
+    /// These are the places of a container that ran before this launcher was there.
+    pub fn keep_places(&self, id: &str, pid: u32, endpoints: Vec<Endpoint>) {
+        self.places.set(id, Inside::Container(pid), endpoints);
+    }
+
+    /// Opens the sockets of a resolver for all containers of a bridge. It has a place of its own there, as a container has, so
+    /// neither the ports of the host nor its firewall are in the way.
+    ///
+    /// # Errors
+    /// When the bridge is not there or the kernel refuses.
+    pub fn open_neighbour(&self, endpoint: &Endpoint) -> Result<NameSockets, ExecError> {
+        let (sockets, namespace) = open_neighbour(endpoint)?;
+        let inside = Inside::Engine(Arc::new(namespace));
+        self.places
+            .set(&endpoint.host_interface, inside, vec![endpoint.clone()]);
+        Ok(sockets)
+    }
+
+    /// Takes the place of that resolver away.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn close_neighbour(&self, host_interface: &str) -> Result<(), ExecError> {
+        self.places.remove(host_interface);
+        Ok(netlink::disconnect(host_interface)?)
     }
 
     /// Takes a place from a running container, with the ports that lead to it; one that is not there is no error.
@@ -90,7 +124,8 @@ impl Launcher {
     pub fn leave(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
         // The address may be somebody else's soon.
         let addresses: Vec<_> = endpoint.addresses().collect();
-        nft::unpublish_addresses(&self.config.table, &addresses)?;
+        self.places.leave(endpoint);
+        self.published.unpublish_addresses(&addresses)?;
         netlink::disconnect(&endpoint.host_interface)?;
         addresses.into_iter().for_each(conntrack::forget);
         Ok(())
@@ -126,6 +161,8 @@ impl Launcher {
     pub fn publish(&self, id: &str, steps: &[HostStep]) -> Result<(), ExecError> {
         let taken = steps.iter().filter_map(|step| host::reserve(step).transpose());
         let taken: Vec<_> = taken.collect::<Result<_, _>>()?;
+        let mut rows = steps.iter().filter_map(host::published);
+        rows.try_for_each(|row: PortRow| row.check_free())?;
         self.lead(steps)?;
         lock(&self.ports).insert(id.to_owned(), taken);
         Ok(())
@@ -136,7 +173,13 @@ impl Launcher {
         if published.is_empty() {
             return Ok(());
         }
-        Ok(nft::publish(&self.config.table, &published)?)
+        Ok(self.published.publish(&published)?)
+    }
+
+    /// Whether a port of the host belongs to a long row that is published, which no sockets hold.
+    #[must_use]
+    pub fn is_in_row(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
+        self.published.is_in_row(protocol, address, port)
     }
 
     /// Gives back the ports of a container that nothing leads to any more.

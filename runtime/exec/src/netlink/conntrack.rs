@@ -1,12 +1,15 @@
 //! Forgetting the flows of an address that somebody else may get next, and of a port that leads elsewhere from now on.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
 use super::error::NetworkError;
-use super::message::Message;
+use super::message::{Message, attribute};
 use super::socket::{Family, Socket};
 
+const IPCTNL_MSG_CT_GET: u16 = (1 << 8) | 1;
 const IPCTNL_MSG_CT_DELETE: u16 = (1 << 8) | 2;
 
 const CTA_TUPLE_ORIG: u16 = 1;
@@ -67,12 +70,40 @@ pub fn forget_flows(address: IpAddr) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Forgets the flows of datagrams that came for a port of this host. Those that began while the port led nowhere would go on
+/// Ports whose flows are forgotten without a look at which have any: the kernel goes through its whole table for each.
+const FEW: usize = 16;
+
+/// Forgets the flows of datagrams that came for these ports of this host. Those that began while a port led nowhere would go on
 /// to lead nowhere.
 ///
 /// # Errors
 /// When the kernel does not track connections or refuses.
-pub(crate) fn forget_datagrams(port: u16, ipv6: bool) -> Result<(), NetworkError> {
+pub(crate) fn forget_datagrams(ports: &BTreeSet<u16>, ipv6: bool) -> Result<(), NetworkError> {
+    let mut ports = Cow::Borrowed(ports);
+    if ports.len() > FEW {
+        let used = ports_with_flows(ipv6)?;
+        ports = Cow::Owned(ports.intersection(&used).copied().collect());
+    }
+    ports.iter().try_for_each(|port| forget_datagrams_of(*port, ipv6))
+}
+
+/// The ports that datagrams which the kernel remembers were sent to.
+fn ports_with_flows(ipv6: bool) -> Result<BTreeSet<u16>, NetworkError> {
+    let failed = || NetworkError::kernel("listing the flows of datagrams");
+    let mut socket = Socket::open(Family::Netfilter).map_err(failed())?;
+    let family = if ipv6 { AF_INET6 } else { AF_INET };
+    let flows = socket.dump(|| Message::new(IPCTNL_MSG_CT_GET, 0).fixed(&[family, 0, 0, 0]));
+    let port = |payload: &[u8]| {
+        let tuple = attribute(payload.get(4..)?, CTA_TUPLE_ORIG)?;
+        let protocol = attribute(tuple, CTA_TUPLE_PROTO)?;
+        let port = attribute(protocol, CTA_PROTO_DST_PORT)?.try_into().ok()?;
+        (attribute(protocol, CTA_PROTO_NUM)? == [IPPROTO_UDP]).then_some(u16::from_be_bytes(port))
+    };
+    let flows = flows.map_err(failed())?;
+    Ok(flows.iter().filter_map(|flow| port(&flow.payload)).collect())
+}
+
+fn forget_datagrams_of(port: u16, ipv6: bool) -> Result<(), NetworkError> {
     let doing = format!("forgetting the flows of UDP port {port}");
     let mut socket = Socket::open(Family::Netfilter).map_err(NetworkError::kernel(&doing))?;
     let request = Message::new(IPCTNL_MSG_CT_DELETE, 0)

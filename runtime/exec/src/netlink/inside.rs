@@ -13,10 +13,10 @@ use nix::sched::{CloneFlags, setns};
 use super::carrier;
 use super::error::NetworkError;
 use super::message::Message;
+use super::setting::Settings;
 use super::socket::{Family, Socket};
 use super::{
     Endpoint, Link, add_port, bridged_packets_are_translated, check_interface, index, named, route, route6,
-    setting,
 };
 
 /// The network namespace of a process that has one of its own.
@@ -108,17 +108,18 @@ impl<'a> ContainerEnd<'a> {
             Some(indices) => indices,
             None => (index(host, &endpoint.host_interface)?, index(inside, name)?),
         };
-        route::learn(host, port, endpoint.mac).map_err(connecting())?;
-        if self.hairpin || endpoint.isolated {
-            route::set_port(host, port, self.hairpin, endpoint.isolated).map_err(connecting())?;
-        }
+        // A kernel without IPv6 does not know what is meant.
+        drop(route::without_own_address(host, port));
+        route::enslave(host, port, self.bridge.index).map_err(connecting())?;
+        ready_port(host, port, endpoint, self.hairpin)?;
+        let settings = Settings::of_new();
         if endpoint.ipv6.is_some() {
-            setting::set(&format!("net/ipv6/conf/{name}/accept_ra"), "0")?;
+            settings.set(&format!("net/ipv6/conf/{name}/accept_ra"), "0")?;
             for on in ["lo", name] {
-                setting::set(&format!("net/ipv6/conf/{on}/disable_ipv6"), "0")?;
+                settings.set(&format!("net/ipv6/conf/{on}/disable_ipv6"), "0")?;
             }
         } else {
-            setting::set_if_there(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1")?;
+            settings.set_if_there(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1")?;
         }
         let routes = endpoint.routed.then(|| led(endpoint, interface));
         carry_out(
@@ -131,6 +132,20 @@ impl<'a> ContainerEnd<'a> {
         carrier::wait_for(inside, &[interface]);
         Ok(())
     }
+}
+
+/// Makes a new port of a bridge what its container needs.
+pub(super) fn ready_port(
+    host: &mut Socket,
+    port: u32,
+    endpoint: &Endpoint,
+    hairpin: bool,
+) -> Result<(), NetworkError> {
+    route::learn(host, port, endpoint.mac).map_err(connecting())?;
+    if hairpin || endpoint.isolated {
+        route::set_port(host, port, hairpin, endpoint.isolated).map_err(connecting())?;
+    }
+    Ok(())
 }
 
 /// The prefixes of addresses that reach no further than their link.

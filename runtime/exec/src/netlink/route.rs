@@ -38,6 +38,8 @@ const IFLA_BR_FORWARD_DELAY: u16 = 1;
 const IFLA_BR_STP_STATE: u16 = 5;
 const IFLA_BR_MCAST_SNOOPING: u16 = 23;
 const IFLA_INET_CONF: u16 = 1;
+const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
+const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
 const IPV4_DEVCONF_ARP_NOTIFY: u16 = 22;
 const IFLA_BRPORT_MODE: u16 = 4;
 const IFLA_BRPORT_ISOLATED: u16 = 33;
@@ -75,6 +77,9 @@ pub(crate) struct Link {
     pub(crate) mac: Vec<u8>,
     /// The longest packet, in bytes.
     pub(crate) mtu: u32,
+    /// The bridge that it is a port of.
+    pub(crate) master: Option<u32>,
+    pub(crate) is_up: bool,
 }
 
 /// An IPv4 address of an interface.
@@ -112,8 +117,7 @@ pub(crate) fn add_bridge(socket: &mut Socket, name: &str, mac: [u8; 6]) -> io::R
     )
 }
 
-/// Makes a pair whose one end is a port of `bridge` and up, and whose other end is `peer` in another namespace. Tells the
-/// indices of this end and of the other, each in its namespace; a kernel that does not tell them is asked by name.
+/// Makes a pair for a port of `bridge`, whose other end is `peer` in another namespace. Neither is up. Tells the indices of this end and of the other, each in its namespace; a kernel that does not tell them is asked by name.
 pub(crate) fn add_pair(
     socket: &mut Socket,
     name: &str,
@@ -124,9 +128,8 @@ pub(crate) fn add_pair(
 ) -> io::Result<Option<(u32, u32)>> {
     let answers = socket.get(
         Message::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL | NLM_F_ECHO)
-            .fixed(&interface(0, 0, IFF_UP))
+            .fixed(&interface(0, 0, 0))
             .text(IFLA_IFNAME, name)
-            .attribute(IFLA_MASTER, &bridge.index.to_ne_bytes())
             .attribute(IFLA_MTU, &bridge.mtu.to_ne_bytes())
             .nested(IFLA_LINKINFO, |info| {
                 info.text(IFLA_INFO_KIND, "veth").nested(IFLA_INFO_DATA, |data| {
@@ -162,6 +165,23 @@ pub(crate) fn set_port(socket: &mut Socket, port: u32, hairpin: bool, isolated: 
                     .attribute(IFLA_BRPORT_ISOLATED, &[u8::from(isolated)])
             }),
     )
+}
+
+/// Has an interface get no address of IPv6 by itself. A port of a bridge needs none, and with a thousand of them each new one costs
+/// the kernel a walk along the others.
+pub(crate) fn without_own_address(socket: &mut Socket, index: u32) -> io::Result<()> {
+    let message = Message::new(RTM_SETLINK, 0).fixed(&interface(0, index, 0));
+    socket.request(message.nested(IFLA_AF_SPEC, |families| {
+        families.nested(u16::from(AF_INET6), |ipv6| {
+            ipv6.attribute(IFLA_INET6_ADDR_GEN_MODE, &[IN6_ADDR_GEN_MODE_NONE])
+        })
+    }))
+}
+
+/// Makes an interface a port of a bridge, and brings it up.
+pub(crate) fn enslave(socket: &mut Socket, port: u32, bridge: u32) -> io::Result<()> {
+    let message = Message::new(RTM_NEWLINK, 0).fixed(&interface(0, port, IFF_UP));
+    socket.request(message.attribute(IFLA_MASTER, &bridge.to_ne_bytes()))
 }
 
 /// Sets the longest packet of an interface, in bytes.
@@ -217,6 +237,15 @@ pub(crate) fn link(socket: &mut Socket, name: &str) -> io::Result<Option<Link>> 
     }
 }
 
+/// Looks an interface up by number.
+pub(crate) fn link_at(socket: &mut Socket, index: u32) -> io::Result<Option<Link>> {
+    match socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0))) {
+        Ok(answers) => Ok(answers.iter().find_map(read_link)),
+        Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 /// Whether an interface carries packets, as far as the kernel tells.
 pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool> {
     let answers = socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0)))?;
@@ -244,6 +273,8 @@ fn read_link(answer: &Reply) -> Option<Link> {
         kind: kind.map(text).unwrap_or_default(),
         mac: attribute(parts, IFLA_ADDRESS).unwrap_or_default().to_vec(),
         mtu: word(attribute(parts, IFLA_MTU)?, 0)?,
+        master: attribute(parts, IFLA_MASTER).and_then(|master| word(master, 0)),
+        is_up: word(&answer.payload, 8)? & IFF_UP != 0,
     })
 }
 

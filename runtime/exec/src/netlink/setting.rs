@@ -1,41 +1,129 @@
 //! Kernel settings below `/proc/sys`, of the network namespace of the calling thread.
 
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::{fs, io};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
 use super::error::NetworkError;
 
-/// Writes a setting; one that has the value already is left alone.
+/// Looks by one view before there is a new one.
+const LOOKS: u32 = 64;
+
+/// A view of `/proc` for new namespaces. In the usual one each look at `sys/net` passes the entries of all namespaces that were looked
+/// at before: with a thousand containers that would cost a start more than anything else.
+#[derive(Debug)]
+struct View {
+    root: Arc<OwnedFd>,
+    left: u32,
+}
+
+static VIEW: Mutex<Option<View>> = Mutex::new(None);
+
+impl View {
+    fn new() -> rustix::io::Result<Self> {
+        let context = fsopen("proc", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_create(&context)?;
+        let flags = MountAttrFlags::MOUNT_ATTR_NOSUID
+            | MountAttrFlags::MOUNT_ATTR_NODEV
+            | MountAttrFlags::MOUNT_ATTR_NOEXEC;
+        let root = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
+        Ok(Self {
+            root: Arc::new(root),
+            left: LOOKS,
+        })
+    }
+
+    /// The present one; none where there can be none.
+    fn take() -> Option<Arc<OwnedFd>> {
+        let mut view = VIEW.lock().unwrap_or_else(PoisonError::into_inner);
+        if view.as_ref().is_none_or(|view| view.left == 0) {
+            *view = View::new().ok();
+        }
+        let view = view.as_mut()?;
+        view.left -= 1;
+        Some(Arc::clone(&view.root))
+    }
+}
+
+/// Where settings are looked for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Settings(Option<Arc<OwnedFd>>);
+
+impl Settings {
+    /// Those of a new namespace, in which the calling thread is.
+    pub(crate) fn of_new() -> Self {
+        Self(View::take())
+    }
+
+    fn open(&self, path: &str, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::CLOEXEC;
+        let found = match &self.0 {
+            Some(root) => openat(root, Path::new("sys").join(path), flags, Mode::empty()),
+            None => rustix::fs::open(Path::new("/proc/sys").join(path), flags, Mode::empty()),
+        };
+        Ok(found?.into())
+    }
+
+    fn put(&self, path: &str, value: &str) -> io::Result<()> {
+        self.open(path, OFlags::WRONLY)?.write_all(value.as_bytes())
+    }
+
+    /// Writes a setting; one that has the value already is left alone.
+    pub(crate) fn set(&self, path: &str, value: &str) -> Result<(), NetworkError> {
+        if self.get(path)?.as_deref() == Some(value) {
+            return Ok(());
+        }
+        self.put(path, value).map_err(failure(path))
+    }
+
+    /// Like [`Settings::set`] for a setting that a kernel without IPv6 does not have.
+    pub(crate) fn set_if_there(&self, path: &str, value: &str) -> Result<(), NetworkError> {
+        match self.get(path)? {
+            Some(now) if now != value => self.put(path, value).map_err(failure(path)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Writes a setting without a look at what it is; a kernel that does not have it is no error.
+    pub(crate) fn write_if_there(&self, path: &str, value: &str) -> Result<(), NetworkError> {
+        match self.put(path, value) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(path)(error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Reads a setting; `None` when the kernel does not have it.
+    pub(crate) fn get(&self, path: &str) -> Result<Option<String>, NetworkError> {
+        let mut value = String::new();
+        let read = self
+            .open(path, OFlags::RDONLY)
+            .and_then(|mut file| file.read_to_string(&mut value));
+        match read {
+            Ok(_) => Ok(Some(value.trim_end().to_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(failure(path)(error)),
+        }
+    }
+}
+
+/// [`Settings::set`] of the host.
 pub(crate) fn set(path: &str, value: &str) -> Result<(), NetworkError> {
-    if get(path)?.as_deref() == Some(value) {
-        return Ok(());
-    }
-    fs::write(Path::new("/proc/sys").join(path), value).map_err(failure(path))
+    Settings::default().set(path, value)
 }
 
-/// Like [`set`] for a setting that a kernel without IPv6 does not have.
+/// [`Settings::set_if_there`] of the host.
 pub(crate) fn set_if_there(path: &str, value: &str) -> Result<(), NetworkError> {
-    match get(path)? {
-        Some(_) => set(path, value),
-        None => Ok(()),
-    }
+    Settings::default().set_if_there(path, value)
 }
 
-/// Writes a setting without a look at what it is; a kernel that does not have it is no error.
-pub(crate) fn write_if_there(path: &str, value: &str) -> Result<(), NetworkError> {
-    match fs::write(Path::new("/proc/sys").join(path), value) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(path)(error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-/// Reads a setting; `None` when the kernel does not have it.
+/// [`Settings::get`] of the host.
 pub(crate) fn get(path: &str) -> Result<Option<String>, NetworkError> {
-    match fs::read_to_string(Path::new("/proc/sys").join(path)) {
-        Ok(value) => Ok(Some(value.trim_end().to_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failure(path)(error)),
-    }
+    Settings::default().get(path)
 }
 
 fn failure(path: &str) -> impl FnOnce(io::Error) -> NetworkError {

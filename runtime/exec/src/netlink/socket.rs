@@ -5,8 +5,13 @@ use std::os::fd::OwnedFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::SndBufForce;
+use rustix::io::Errno;
+use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with, sockopt,
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket_with,
+    sockopt,
 };
 
 use super::message::{HEADER, Message, messages, word};
@@ -24,8 +29,11 @@ const DUMP_TIME: Duration = Duration::from_secs(10);
 /// The pause after a disturbed reading.
 const DUMP_PAUSE: Duration = Duration::from_millis(1);
 
-/// Room for the answers to a batch: one for each message, about 1 KiB each in the kernel's account.
+/// Room for answers, about 1 KiB each in the kernel's account.
 const SOCKET_BUFFER: usize = 1024 * 1024;
+
+/// What the kernel takes at once from a socket that has asked for no more room, less what it counts for itself.
+const USUAL_MESSAGE: usize = 64 * 1024;
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -139,25 +147,25 @@ impl Socket {
         let count = u32::try_from(requests.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         let first = self.sequence.wrapping_add(1);
         let mut bytes = begin.finish(self.next(), 0);
-        for request in requests {
-            bytes.extend_from_slice(&request.finish(self.next(), NLM_F_ACK));
+        for (place, request) in (1..).zip(requests) {
+            // Failures are told in any case, and thousands of answers would not fit.
+            let flags = if place == count { NLM_F_ACK } else { 0 };
+            bytes.extend_from_slice(&request.finish(self.next(), flags));
         }
         bytes.extend_from_slice(&end.finish(self.next(), 0));
         self.send(&bytes)?;
-        let mut waiting = count;
-        while waiting > 0 {
+        loop {
             for (sequence, outcome) in self.acknowledgements()? {
-                if sequence.wrapping_sub(first) > count {
-                    continue;
-                }
-                if let Err(error) = outcome {
+                let place = sequence.wrapping_sub(first);
+                if let Err(error) = outcome.or_else(|error| if place > count { Ok(()) } else { Err(error) }) {
                     self.drain();
                     return Err(error);
                 }
-                waiting = waiting.saturating_sub(1);
+                if place == count {
+                    return Ok(());
+                }
             }
         }
-        Ok(())
     }
 
     fn ask(&mut self, message: Message, flags: u16) -> io::Result<Vec<Reply>> {
@@ -207,6 +215,10 @@ impl Socket {
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > USUAL_MESSAGE {
+            // A message has to fit as a whole, whatever the host lets ordinary sockets have.
+            setsockopt(&self.fd, SndBufForce, &(bytes.len() * 2))?;
+        }
         let sent = send(&self.fd, bytes, SendFlags::empty())?;
         if sent == bytes.len() {
             Ok(())
@@ -223,6 +235,37 @@ impl Socket {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(length)
+    }
+}
+
+/// Groups of messages about links and their IPv4 addresses.
+const LINKS: u32 = 1;
+const ADDRESSES: u32 = 0x10;
+
+/// Hears of changes of the host's interfaces, whoever makes them.
+#[derive(Debug)]
+pub(crate) struct Changes(Socket);
+
+impl Changes {
+    /// From now on.
+    pub(crate) fn hear() -> io::Result<Self> {
+        let socket = Socket::open(Family::Route)?;
+        bind(&socket.fd, &SocketAddrNetlink::new(0, LINKS | ADDRESSES))?;
+        Ok(Self(socket))
+    }
+
+    /// Whether there were any since the last call.
+    pub(crate) fn any(&mut self) -> bool {
+        let Socket { fd, buffer, .. } = &mut self.0;
+        let mut any = false;
+        loop {
+            match recv(&*fd, &mut buffer[..], RecvFlags::DONTWAIT) {
+                // There were more than the kernel keeps.
+                Ok(_) | Err(Errno::NOBUFS) => any = true,
+                Err(Errno::INTR) => {}
+                Err(_) => return any,
+            }
+        }
     }
 }
 

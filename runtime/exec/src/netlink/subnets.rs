@@ -6,9 +6,9 @@ use super::error::NetworkError;
 use super::message::{Message, attribute, word};
 use super::route::{self, RTM_NEWROUTE};
 use super::socket::{Family, Reply, Socket};
+use super::ways::{RTA_DST, RTM_GETROUTE};
+use super::{bridge_mac, masked};
 
-const RTM_GETROUTE: u16 = 26;
-const RTA_DST: u16 = 1;
 const RTA_TABLE: u16 = 15;
 const AF_INET: u8 = 2;
 const RT_TABLE_MAIN: u32 = 254;
@@ -45,6 +45,26 @@ pub fn taken_subnets() -> Result<Vec<Taken>, NetworkError> {
     taken.extend(routes.iter().filter_map(read_route));
     taken.retain(|subnet| subnet.prefix_len > 0);
     Ok(taken)
+}
+
+/// The subnet of a bridge that an engine has made; none without such a bridge, or for one of somebody else's.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn subnet_of_bridge(name: &str) -> Result<Option<Taken>, NetworkError> {
+    let failed = || NetworkError::kernel(format!("looking up the bridge {name:?}"));
+    let mut socket = Socket::open(Family::Route).map_err(failed())?;
+    let Some(link) = route::link(&mut socket, name).map_err(failed())? else {
+        return Ok(None);
+    };
+    let addresses = route::addresses(&mut socket).map_err(failed())?;
+    let mut own = addresses.iter().filter(|found| found.index == link.index);
+    // The mark is made of the address.
+    let marked = own.find(|found| link.kind == "bridge" && link.mac == bridge_mac(found.address));
+    Ok(marked.map(|found| Taken {
+        address: masked(found.address, found.prefix_len),
+        prefix_len: found.prefix_len,
+    }))
 }
 
 fn read_route(answer: &Reply) -> Option<Taken> {

@@ -4,6 +4,7 @@
 mod firewall;
 mod furnished;
 mod six;
+mod ways;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
@@ -370,11 +371,17 @@ fn a_sender_that_never_pauses_is_heard_when_its_port_comes_back() {
             protocol: Protocol::Udp,
             ..published(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
         };
-        // Its flow begins while nobody has the port.
-        client.send_to(b"lost", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
-        nft::publish(TABLE, &[port]).unwrap();
-        client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
-        assert_eq!(receiver.recv(&mut [0; 16]).unwrap(), 5);
+        // Of many ports only those are looked at that have a flow.
+        let more = (5290..5310).map(|host_port| Published { host_port, ..port });
+        for ports in [vec![port], more.collect()] {
+            // Its flow begins while nobody has the port.
+            client.send_to(b"lost", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
+            nft::publish(TABLE, &ports).unwrap();
+            client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
+            assert_eq!(receiver.recv(&mut [0; 16]).unwrap(), 5);
+            nft::unpublish(TABLE, &ports).unwrap();
+            forget_flows(endpoint.address.into()).unwrap();
+        }
     });
 }
 
@@ -408,6 +415,31 @@ fn the_host_is_reached_from_every_network_that_may_leave() {
             inside(&namespace, || !is_out_of_reach(own.address, port))
         };
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
+        // The same when they come one after the other.
+        nft::remove_table(TABLE).unwrap();
+        for count in 0..networks.len() {
+            nft::add_network(TABLE, &networks[..count], &networks[count]).unwrap();
+        }
+        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
+    });
+}
+
+#[test]
+fn a_table_has_room_for_a_thousand_networks() {
+    on_a_host(|| {
+        let network = |number: u32| {
+            nft::NetworkConfig::new(BridgeConfig {
+                name: format!("br-{number}"),
+                address: Ipv4Addr::from(0x0a00_0001 + (number << 8)),
+                prefix_len: 24,
+                mtu: None,
+            })
+        };
+        let networks: Vec<_> = (0..1000).map(network).collect();
+        nft::ensure_networks(TABLE, &networks).unwrap();
+        nft::add_network(TABLE, &networks, &network(1000)).unwrap();
+        assert!(nft::is_whole(TABLE, &networks).unwrap());
     });
 }
 

@@ -1,7 +1,10 @@
 //! Forwarding of a family: switched on when it is needed, and guarded where it was us who did it.
 
+use std::fs;
+use std::path::Path;
+
 use super::expression::Expression;
-use super::transaction::{Hook, Transaction, our_tables};
+use super::transaction::{Hook, Transaction, open, our_tables};
 use crate::netlink::{NetworkError, Socket, get_setting, set_setting};
 
 /// The setting of a family.
@@ -35,6 +38,78 @@ const FORWARD: Hook = Hook {
     priority: 0,
 };
 
+/// The file in an engine's run directory that has the guards it saw last. Nothing else tells afterwards who switched forwarding on.
+const MEMORY: &str = "forwarding";
+
+/// Another one after each start of the host, which switches forwarding off.
+const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The network that the settings and tables are those of.
+const NETWORK: &str = "/proc/thread-self/ns/net";
+
+/// The guards that the host has.
+#[derive(Debug, Default)]
+pub(crate) struct Guards(Vec<&'static Forwarding>);
+
+impl PartialEq for Guards {
+    fn eq(&self, other: &Self) -> bool {
+        self.names().eq(other.names())
+    }
+}
+
+impl Guards {
+    fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().map(|of| of.guard)
+    }
+
+    /// Writes them down for the next engine.
+    pub(crate) fn keep(&self, run_dir: &Path) {
+        let lines = here().into_iter().chain(self.names().map(ToOwned::to_owned));
+        let text = lines.collect::<Vec<_>>().join("\n");
+        if let Err(error) = fs::write(run_dir.join(MEMORY), text) {
+            tracing::debug!(%error, "the guards of forwarding are not written down");
+        }
+    }
+
+    /// Those that an engine of this directory saw last, as far as the host still forwards.
+    pub(crate) fn kept(run_dir: &Path) -> Self {
+        let text = fs::read_to_string(run_dir.join(MEMORY)).unwrap_or_default();
+        let mut lines = text.lines();
+        let place = lines.next().map(ToOwned::to_owned);
+        if place.is_none() || place != here() {
+            return Self::default();
+        }
+        let kept: Vec<&str> = lines.collect();
+        let is_on =
+            |of: &&Forwarding| get_setting(of.setting).is_ok_and(|found| found.as_deref() == Some("1"));
+        let both = [&IPV4, &IPV6].into_iter().filter(is_on);
+        Self(both.filter(|of| kept.contains(&of.guard)).collect())
+    }
+
+    /// Those that are there.
+    pub(crate) fn find() -> Result<Self, NetworkError> {
+        let listed = our_tables(&mut open()?).map_err(NetworkError::kernel("listing the nftables tables"))?;
+        let both = [&IPV4, &IPV6].into_iter();
+        Ok(Self(
+            both.filter(|of| listed.iter().any(|table| table == of.guard))
+                .collect(),
+        ))
+    }
+
+    /// Makes them again after somebody has removed all tables of the host: forwarding is still on.
+    pub(crate) fn restore(&self) -> Result<(), NetworkError> {
+        let mut socket = open()?;
+        self.0.iter().try_for_each(|of| make_guard(&mut socket, of))
+    }
+}
+
+/// This start of the host, and this network of it.
+fn here() -> Option<String> {
+    let boot = fs::read_to_string(BOOT).ok()?;
+    let network = fs::read_link(NETWORK).ok()?;
+    Some(format!("{} {}", boot.trim(), network.display()))
+}
+
 /// Switches forwarding on, for good: others on the host may rely on it from then on. If it was off, the host goes on to
 /// route nothing between its devices; what comes from a bridge or a tunnel, or goes there, is for their owners to judge.
 pub(super) fn switch_on(socket: &mut Socket, of: &Forwarding) -> Result<(), NetworkError> {
@@ -44,6 +119,17 @@ pub(super) fn switch_on(socket: &mut Socket, of: &Forwarding) -> Result<(), Netw
     if is_on && !guarded {
         return Ok(());
     }
+    make_guard(socket, of)?;
+    if is_on {
+        return Ok(());
+    }
+    if of.setting == IPV6.setting {
+        keep_advertisements()?;
+    }
+    set_setting(of.setting, "1")
+}
+
+fn make_guard(socket: &mut Socket, of: &Forwarding) -> Result<(), NetworkError> {
     let mut guard = Transaction::new(of.guard);
     guard.table();
     // A device without a kind ends the rule at the comparison.
@@ -59,14 +145,7 @@ pub(super) fn switch_on(socket: &mut Socket, of: &Forwarding) -> Result<(), Netw
     guard.commit(socket).map_err(NetworkError::kernel(format!(
         "making the nftables table {:?}",
         of.guard
-    )))?;
-    if is_on {
-        return Ok(());
-    }
-    if of.setting == IPV6.setting {
-        keep_advertisements()?;
-    }
-    set_setting(of.setting, "1")
+    )))
 }
 
 /// A host that forwards believes no router advertisement any more, unless its interfaces say so with a 2, which means the

@@ -141,15 +141,27 @@ impl Transaction {
             });
         self.messages.push(chain);
         self.messages.push(self.message(DELETE_RULE, 0).text(2, name));
-        for rule in rules {
-            let message = self
-                .message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND)
-                .text(2, name)
-                .nested(4, |list| {
-                    rule.iter().fold(list, |list, expression| expression.put(list))
-                });
-            self.messages.push(message);
-        }
+        self.append(name, rules);
+    }
+
+    /// Adds rules at the end of a chain.
+    pub(super) fn append(&mut self, chain: &str, rules: &[Vec<Expression>]) {
+        rules.iter().for_each(|rule| self.rule(chain, NLM_F_APPEND, rule));
+    }
+
+    /// Adds rules at the beginning of a chain, the last one first.
+    pub(super) fn prepend(&mut self, chain: &str, rules: &[Vec<Expression>]) {
+        rules.iter().for_each(|rule| self.rule(chain, 0, rule));
+    }
+
+    fn rule(&mut self, chain: &str, place: u16, rule: &[Expression]) {
+        let message = self
+            .message(NEW_RULE, NLM_F_CREATE | place)
+            .text(2, chain)
+            .nested(4, |list| {
+                rule.iter().fold(list, |list, expression| expression.put(list))
+            });
+        self.messages.push(message);
     }
 
     /// Adds elements; one that is there with the same value is left alone, with another it fails.
@@ -258,20 +270,24 @@ pub(super) fn has_filter(socket: &mut Socket, family: u8) -> io::Result<bool> {
     }
 }
 
-/// Whether the rules of a table, which may be anybody's, name an interface. None without such a table.
-pub(super) fn names_interface(socket: &mut Socket, table: &str, name: &str) -> io::Result<Option<bool>> {
+/// The rules of a table, which may be anybody's, as the kernel writes them. None without such a table.
+pub(super) fn rules(socket: &mut Socket, table: &str) -> io::Result<Option<Vec<Vec<u8>>>> {
     match socket.get(message(GET_TABLE, 0, table)) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     }
     let rules = socket.dump(|| message(GET_RULES, 0, table))?;
-    // A rule compares with the whole name, so there is an end to it.
-    let wanted = [name.as_bytes(), b"\0"].concat();
-    let found = rules
-        .iter()
-        .any(|rule| rule.payload.windows(wanted.len()).any(|part| part == wanted));
-    Ok(Some(found))
+    Ok(Some(rules.into_iter().map(|rule| rule.payload).collect()))
+}
+
+/// How many rules a table has; none when there is no table.
+pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize> {
+    match socket.dump(|| message(GET_RULES, 0, table)) {
+        Ok(rules) => Ok(rules.len()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
 }
 
 /// A number that changes with every change of rules, whoever makes it.

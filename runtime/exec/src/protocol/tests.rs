@@ -24,6 +24,7 @@ fn messages_travel_unchanged() {
             stdout: false,
             stderr: true,
             raw: true,
+            patient: true,
         },
         Ask::Resize {
             id: id(),
@@ -142,6 +143,10 @@ fn the_words_of_protocol_2() {
             r#"{"Answer":{"number":1,"answer":"Done"}}"#,
         ),
         (
+            answer(Response::Attached),
+            r#"{"Answer":{"number":1,"answer":"Attached"}}"#,
+        ),
+        (
             answer(Response::Started { pid: 2, at: 3 }),
             r#"{"Answer":{"number":1,"answer":{"Started":{"pid":2,"at":3}}}}"#,
         ),
@@ -160,4 +165,9 @@ fn the_words_of_protocol_2() {
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
     assert_eq!(String::from_utf8(encode(&asked)).unwrap(), text);
+    // As an earlier daemon asks.
+    let text =
+        r#"{"number":1,"ask":{"Attach":{"id":"a","stdin":true,"stdout":true,"stderr":true,"raw":false}}}"#;
+    let asked: Request = decode(text.as_bytes()).unwrap();
+    assert!(matches!(asked.ask, Ask::Attach { patient: false, .. }));
 }

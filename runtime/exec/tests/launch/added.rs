@@ -32,7 +32,7 @@ fn raw(world: &World, id: &str) -> UnixStream {
         raw: true,
     };
     let socket = world.with(|launcher| launcher.attach(id, attach)).unwrap();
-    let socket = UnixStream::from(socket);
+    let socket = UnixStream::from(socket.socket);
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket
 }

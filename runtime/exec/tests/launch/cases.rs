@@ -14,11 +14,12 @@ use berth_plan::{
 };
 
 use crate::added;
+use crate::healing;
 use crate::world::{DEADLINE, World, address, leftovers, wait_for};
 
 type Case = fn(&World);
 
-pub(crate) const ALL: [(&str, Case); 26] = [
+pub(crate) const ALL: [(&str, Case); 29] = [
     ("output_reaches_the_log", output_reaches_the_log),
     ("exits", exits),
     ("namespaces_are_its_own", namespaces_are_its_own),
@@ -35,11 +36,20 @@ pub(crate) const ALL: [(&str, Case); 26] = [
     ("input_once", input_once),
     ("input_stays_open", input_stays_open),
     ("a_slow_reader_holds_up_only_its_container", slow_reader),
+    ("a_reader_that_pauses_loses_nothing", reader_that_pauses),
     ("attached_before_the_start", attached_before),
     ("the_keeper_outlives_the_daemon", keeper_outlives),
     ("a_keeper_that_dies_is_replaced", keeper_dies),
     ("bridge", bridge),
     ("published_port", published_port),
+    (
+        "a_keeper_without_its_socket",
+        healing::a_keeper_without_its_socket,
+    ),
+    (
+        "a_network_that_is_taken_away",
+        healing::a_network_that_is_taken_away,
+    ),
     ("out_of_memory", out_of_memory),
     ("terminals", added::terminals),
     ("processes_are_added", added::processes_are_added),
@@ -562,12 +572,60 @@ fn slow_reader(world: &World) {
     assert_eq!(world.exit_of("flood").code, 0);
     world.finish(&plan);
     assert_eq!(world.log("flood").len(), 33 * 100_000);
-    // One that reads nothing at all is cut off in the end.
-    let plan = world.plan("deaf", &["sh", "-c", script]);
+}
+
+/// So many lines of noise.
+const NOISE: usize = 40_000;
+
+fn noise(then: &str) -> String {
+    format!(
+        "i=0; while [ $i -lt {NOISE} ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done; {then}"
+    )
+}
+
+/// Waits until a container that has more to say waits for its reader. Returns how much it has said.
+fn held_up(world: &World, id: &str) -> usize {
+    let mut said = 0;
+    wait_for("the output to stand still", || {
+        let before = said;
+        thread::sleep(Duration::from_millis(300));
+        said = world.log(id).len();
+        said > 0 && said == before
+    });
+    assert!(said < 33 * NOISE);
+    said
+}
+
+fn reader_that_pauses(world: &World) {
+    let plan = world.plan("held", &["sh", "-c", &noise("exec sleep 1000")]);
     world.start(&plan).unwrap();
-    let client = world.attach("deaf", false);
-    assert_eq!(world.exit_of("deaf").code, 0);
+    let client = world.attach("held", false);
+    held_up(world, "held");
+    // It goes on when there is nobody to wait for.
     drop(client);
+    wait_for("the rest of the output", || world.log("held").len() == 33 * NOISE);
+    world.with(|launcher| launcher.signal("held", 9)).unwrap();
+    world.exit_of("held");
+    world.finish(&plan);
+    // Neither the end of a process nor that it is forgotten takes anything from its reader.
+    let plan = world.plan("killed", &["sh", "-c", &noise("true")]);
+    // Attached before the start, it hears the first line, too.
+    let mut client = world.attach("killed", false);
+    world.start(&plan).unwrap();
+    held_up(world, "killed");
+    world.with(|launcher| launcher.signal("killed", 9)).unwrap();
+    world.exit_of("killed");
+    let said = world.log("killed").len();
+    world.finish(&plan);
+    world.with(|launcher| launcher.forget("killed")).unwrap();
+    // The next process of that name does not wait for it.
+    world.start(&plan).unwrap();
+    assert_eq!(world.exit_of("killed").code, 0);
+    let mut got = 0;
+    while let Some((_, content)) = frame(&mut client) {
+        got += content.len();
+    }
+    assert_eq!(got, said);
     world.finish(&plan);
 }
 

@@ -12,6 +12,7 @@
 
 mod added;
 mod cases;
+mod healing;
 mod speed;
 mod world;
 

@@ -137,7 +137,10 @@ impl World {
     pub(crate) fn open(&self) -> Vec<Adopted> {
         let (sender, receiver) = channel();
         let on_report = move |report| drop(sender.send(report));
-        let (launcher, adopted) = Launcher::open(self.config(), on_report).unwrap();
+        let config = self.config();
+        let mut keepers = berth_exec::living_keepers().into_iter();
+        let lost = keepers.find(|keeper| keeper.has_lost(&config.run_dir));
+        let (launcher, adopted) = Launcher::open(config, lost, on_report).unwrap();
         *self.lock_launcher() = Some(launcher);
         *self.reports.lock().unwrap_or_else(PoisonError::into_inner) = receiver;
         adopted
@@ -247,8 +250,9 @@ impl World {
             stderr: true,
             raw: false,
         };
-        let socket = self.with(|launcher| launcher.attach(id, attach)).unwrap();
-        let socket = std::os::unix::net::UnixStream::from(socket);
+        let attached = self.with(|launcher| launcher.attach(id, attach)).unwrap();
+        assert!(attached.is_patient);
+        let socket = std::os::unix::net::UnixStream::from(attached.socket);
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         socket
     }
@@ -399,6 +403,7 @@ impl World {
                 host_port,
                 address: address.into(),
                 port,
+                more: 0,
             });
         }
         address

@@ -52,7 +52,7 @@ impl Sparse {
 
 /// What extension records say of a file with holes.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum Holes {
     Nothing,
     /// The parts themselves.
     Parts(Sparse),
@@ -72,14 +72,14 @@ pub(super) fn name(records: &Records) -> Option<&Vec<u8>> {
     record(records, "GNU.sparse.name")
 }
 
-pub(super) fn told(records: &Records) -> Result<Told, ArchiveError> {
+pub(super) fn told(records: &Records) -> Result<Holes, ArchiveError> {
     if !records.iter().any(|(key, _)| key.starts_with(b"GNU.sparse.")) {
-        return Ok(Told::Nothing);
+        return Ok(Holes::Nothing);
     }
     let number = |name: &str| record(records, name).map(|value| decimal(value)).transpose();
     if number("GNU.sparse.major")? == Some(1) && number("GNU.sparse.minor")? == Some(0) {
         return number("GNU.sparse.realsize")?
-            .map(Told::InContent)
+            .map(Holes::InContent)
             .ok_or(BAD_RECORD);
     }
     let (Some(map), Some(length)) = (record(records, "GNU.sparse.map"), number("GNU.sparse.size")?) else {
@@ -96,7 +96,7 @@ pub(super) fn told(records: &Records) -> Result<Told, ArchiveError> {
         };
         sparse.push(*offset, *length)?;
     }
-    Ok(Told::Parts(sparse))
+    Ok(Holes::Parts(sparse))
 }
 
 impl<R: Read> Archive<R> {

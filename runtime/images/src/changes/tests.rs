@@ -54,14 +54,34 @@ fn every_instruction_changes_its_part() {
     );
     check(&["WORKDIR ../../x"], r#"{"WorkingDir":"/x"}"#);
     check(
+        &["WORKDIR /my app", "USER a b"],
+        r#"{"User":"a b","WorkingDir":"/my app"}"#,
+    );
+    check(
         &["VOLUME /a /b", "VOLUME [\"/c d\"]"],
         r#"{"Volumes":{"/a":{},"/b":{},"/c d":{}}}"#,
+    );
+    check(
+        &[
+            "ENV D=/data P='80 443'",
+            "VOLUME [\"$D\", \"${D}/x\"]",
+            "EXPOSE 8080:81 $P",
+        ],
+        r#"{"Env":["D=/data","P=80 443"],"ExposedPorts":{"443/tcp":{},"80/tcp":{},"81/tcp":{}},"Volumes":{"/data":{},"/data/x":{}}}"#,
+    );
+    check(
+        &["WORKDIR /a", "WORKDIR $NONE", "EXPOSE $NONE", "USER $NONE"],
+        r#"{"WorkingDir":"/a"}"#,
     );
     check(&["STOPSIGNAL SIGQUIT"], r#"{"StopSignal":"SIGQUIT"}"#);
     check(&["ONBUILD RUN x", "# nothing", ""], r#"{"OnBuild":["RUN x"]}"#);
     check(
         &["HEALTHCHECK --interval=1m30s --retries=2 CMD curl -f x"],
         r#"{"Healthcheck":{"Interval":90000000000,"Retries":2,"Test":["CMD-SHELL","curl -f x"]}}"#,
+    );
+    check(
+        &["HEALTHCHECK --interval=1.5s CMD [\"x\"] # why"],
+        r#"{"Healthcheck":{"Interval":1500000000,"Test":["CMD","x"]}}"#,
     );
     check(&["USER a\nWORKDIR /b"], r#"{"User":"a","WorkingDir":"/b"}"#);
 }
@@ -79,7 +99,13 @@ fn what_cannot_be_done_is_named() {
     check(&["EXPOSE 90-80"], "EXPOSE: not a port: \"90-80\"");
     check(&["EXPOSE 80/icmp"], "EXPOSE: not a port: \"80/icmp\"");
     check(&["EXPOSE +80"], "EXPOSE: not a port: \"+80\"");
-    check(&["USER a b"], "USER: one argument is required: \"a b\"");
+    check(&["USER"], "USER: arguments are missing: \"\"");
+    check(
+        &["WORKDIR --chown=a /x"],
+        "WORKDIR: unknown flag: \"--chown=a /x\"",
+    );
+    check(&["VOLUME []"], "VOLUME: arguments are missing: \"[]\"");
+    check(&["STOPSIGNAL SIGNONE"], "STOPSIGNAL: not a signal: \"SIGNONE\"");
     check(&["STOPSIGNAL 65"], "STOPSIGNAL: not a signal: \"65\"");
     check(
         &["ONBUILD FROM x"],

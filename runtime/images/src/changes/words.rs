@@ -62,7 +62,7 @@ fn read(text: &str, scope: Scope<'_>, splits: fn(char) -> bool) -> Result<Vec<Wo
             (escape, None) if escape == scope.escape => {
                 word.text.push(rest.next().ok_or("a backslash at the end")?)
             }
-            ('$', None | Some('"')) => word.text.push_str(&variable(&mut rest, scope)?),
+            ('$', None | Some('"')) => word.text.push_str(&variable(&mut rest, scope, whole)?),
             ('=', None) if word.equals.is_none() => {
                 word.equals = Some(word.text.len());
                 word.text.push('=');
@@ -77,13 +77,27 @@ fn read(text: &str, scope: Scope<'_>, splits: fn(char) -> bool) -> Result<Vec<Wo
     Ok(words)
 }
 
-/// The value of the variable whose name comes next.
-fn variable(rest: &mut std::str::Chars<'_>, scope: Scope<'_>) -> Result<String, &'static str> {
-    let text = rest.as_str();
-    let name_end = |text: &str| {
-        let end = text.find(|letter: char| !(letter.is_ascii_alphanumeric() || letter == '_'));
-        end.unwrap_or(text.len())
+/// Names of one letter that only a shell gives a value.
+const OF_SHELLS: [char; 7] = ['@', '*', '#', '?', '-', '$', '!'];
+
+/// Where a name ends that a text begins with.
+fn name_end(text: &str) -> usize {
+    if text.starts_with(OF_SHELLS) {
+        return 1;
+    }
+    let is_number = text.starts_with(|letter: char| letter.is_ascii_digit());
+    let is_part = |letter: char| {
+        letter.is_ascii_digit() || !is_number && (letter.is_ascii_alphabetic() || letter == '_')
     };
+    text.find(|letter| !is_part(letter)).unwrap_or(text.len())
+}
+
+/// How a text inside of `${}` is read: as the one around it.
+type Read = fn(&str, Scope<'_>) -> Result<String, &'static str>;
+
+/// The value of the variable whose name comes next.
+fn variable(rest: &mut std::str::Chars<'_>, scope: Scope<'_>, read: Read) -> Result<String, &'static str> {
+    let text = rest.as_str();
     let Some(inner) = text.strip_prefix('{') else {
         let (name, after) = text.split_at(name_end(text));
         *rest = after.chars();
@@ -99,7 +113,7 @@ fn variable(rest: &mut std::str::Chars<'_>, scope: Scope<'_>) -> Result<String, 
     if name.is_empty() {
         return Err("a name is missing in ${}");
     }
-    modified(scope.value(name), operator, scope)
+    modified(scope.value(name), operator, scope, read)
 }
 
 /// Where the brace ends that was opened before this text.
@@ -119,7 +133,12 @@ fn closing(text: &str, escape: char) -> Option<usize> {
 }
 
 /// `${NAME:-word}` and what else shells have behind a name.
-fn modified(value: Option<&str>, operator: &str, scope: Scope<'_>) -> Result<String, &'static str> {
+fn modified(
+    value: Option<&str>,
+    operator: &str,
+    scope: Scope<'_>,
+    read: Read,
+) -> Result<String, &'static str> {
     let own = || value.unwrap_or_default().to_owned();
     let filled = value.filter(|value| !value.is_empty());
     // With a colon an empty value is as good as none.
@@ -127,7 +146,8 @@ fn modified(value: Option<&str>, operator: &str, scope: Scope<'_>) -> Result<Str
         Some(plain) => (filled, plain),
         None => (value, operator),
     };
-    let word = |text: &str| expand(text, scope);
+    let word = |text: &str| read(text, scope);
+    let pattern = |text: &str| expand(text, scope).map(|text| without_brackets(&text));
     let with_colon = plain.len() < operator.len();
     match plain.chars().next() {
         None if !with_colon => Ok(own()),
@@ -138,18 +158,59 @@ fn modified(value: Option<&str>, operator: &str, scope: Scope<'_>) -> Result<Str
             .ok_or("a variable that has to be set is not"),
         Some(side @ ('#' | '%')) if !with_colon => {
             let longest = plain[1..].starts_with(side);
-            let pattern = word(&plain[1 + usize::from(longest)..])?;
+            let pattern = pattern(&plain[1 + usize::from(longest)..])?;
             Ok(without(&own(), &pattern, side == '#', longest).to_owned())
         }
         Some('/') if !with_colon => {
             let all = plain[1..].starts_with('/');
-            let (pattern, new) = plain[1 + usize::from(all)..]
-                .split_once('/')
-                .ok_or("a / is missing in ${}")?;
-            Ok(replaced(&own(), &word(pattern)?, &word(new)?, all))
+            let (old, new) = at_slash(&plain[1 + usize::from(all)..]).ok_or("a / is missing in ${}")?;
+            Ok(replaced(&own(), &pattern(old)?, &word(new)?, all))
         }
         _ => Err("what follows the name in ${} is not understood"),
     }
+}
+
+/// Splits at the first slash that has no backslash before it.
+fn at_slash(text: &str) -> Option<(&str, &str)> {
+    let mut letters = text.char_indices();
+    while let Some((at, letter)) = letters.next() {
+        match letter {
+            '\\' => drop(letters.next()),
+            '/' => return Some((&text[..at], &text[at + 1..])),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// A pattern in which brackets are letters: only `*` and `?` have a meaning there.
+fn without_brackets(pattern: &str) -> String {
+    let mut done = String::new();
+    let mut letters = pattern.chars();
+    while let Some(letter) = letters.next() {
+        if letter == '[' {
+            done.push('\\');
+        }
+        done.push(letter);
+        if letter == '\\' {
+            done.extend(letters.next());
+        }
+    }
+    done
+}
+
+/// A here-document with its variables in place. Quotes are letters there, and a backslash goes before whatever it stands.
+pub(crate) fn document(text: &str, scope: Scope<'_>) -> Result<String, &'static str> {
+    let mut done = String::new();
+    let mut rest = text.chars();
+    while let Some(letter) = rest.next() {
+        match letter {
+            letter if letter == scope.escape => done.extend(rest.next()),
+            '$' => done.push_str(&variable(&mut rest, scope, document)?),
+            letter => done.push(letter),
+        }
+    }
+    Ok(done)
 }
 
 /// A text with its variables in place, as inside of double quotes.
@@ -164,7 +225,7 @@ pub(crate) fn expand(text: &str, scope: Scope<'_>) -> Result<String, &'static st
                 Some(next) => done.extend([letter, next]),
                 None => done.push(letter),
             },
-            '$' => done.push_str(&variable(&mut rest, scope)?),
+            '$' => done.push_str(&variable(&mut rest, scope, expand)?),
             letter => done.push(letter),
         }
     }
@@ -219,7 +280,7 @@ fn replaced(text: &str, pattern: &str, new: &str, all: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Scope, expand, split, whole};
+    use super::{Scope, document, expand, split, whole};
 
     #[test]
     fn words_are_split_as_a_shell_would() {
@@ -282,8 +343,21 @@ mod tests {
             ("${P##*/} ${P%%.*} ${P%.x}", "c.tar.gz /a/b/c /a/b/c.tar.gz"),
             ("${V/./-} ${V//./-} ${V//?/x}", "1-2.3 1-2-3 xxxxx"),
             ("\\$V \\\\ $ {V}", "$V \\ $ {V}"),
+            (
+                "${P/\\//-} ${P//\\//-} ${V//[0-9]/x}",
+                "-a/b/c.tar.gz -a-b-c.tar.gz 1.2.3",
+            ),
+            ("a$$b$1c$12d$?", "abcd"),
         ] {
             assert_eq!(expand(text, scope).as_deref(), Ok(wanted), "{text}");
         }
+        assert_eq!(
+            whole("${NONE:-${EMPTY:-\"d e\"}}'$V'", scope).as_deref(),
+            Ok("d e$V")
+        );
+        assert_eq!(
+            document("\"$V\" '${NONE:-\"x\"}' \\$V \\\\ a\\b", scope).as_deref(),
+            Ok("\"1.2.3\" '\"x\"' $V \\ ab")
+        );
     }
 }

@@ -103,17 +103,28 @@ fn mark(text: &str) -> Option<Mark> {
         Some(text) => (true, text),
         None => (false, text),
     };
-    let (name, expand) = match text.chars().next()? {
-        quote @ ('"' | '\'') => (text[1..].split_once(quote)?.0, false),
-        _ => {
-            let end = text.find(|letter: char| letter.is_whitespace() || ";&|<>()".contains(letter));
-            (&text[..end.unwrap_or(text.len())], true)
-        }
-    };
+    let (name, expand) = word(text)?;
     let is_word = !name.is_empty() && !name.starts_with(|letter: char| letter.is_ascii_digit());
-    is_word.then(|| Mark {
-        name: name.to_owned(),
+    is_word.then_some(Mark {
+        name,
         expand,
         strips_tabs,
     })
+}
+
+/// The word that a text begins with, as a shell has it, and whether it has no quotes.
+fn word(text: &str) -> Option<(String, bool)> {
+    let (mut word, mut quote, mut is_plain) = (String::new(), None, true);
+    let mut letters = text.chars();
+    while let Some(letter) = letters.next() {
+        match (letter, quote) {
+            (letter, Some(open)) if letter == open => quote = None,
+            (letter, Some(_)) => word.push(letter),
+            ('"' | '\'', None) => (quote, is_plain) = (Some(letter), false),
+            ('\\', None) => word.extend(letters.next()),
+            (letter, None) if letter.is_whitespace() || ";&|<>()".contains(letter) => break,
+            (letter, None) => word.push(letter),
+        }
+    }
+    quote.is_none().then_some((word, is_plain))
 }

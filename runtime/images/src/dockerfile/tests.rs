@@ -63,9 +63,18 @@ fn flags_stand_in_front() {
 }
 
 #[test]
+fn lists_and_what_follows_them() {
+    let text = "FROM a\nCMD [\"x\", \"y\"] # why\nRUN [ -f /x ] && y\nCMD []";
+    let read = Dockerfile::parse(text).expect("a Dockerfile");
+    let lists: Vec<Option<Vec<String>>> = read.instructions.iter().map(Instruction::list).collect();
+    let list = vec!["x".to_owned(), "y".to_owned()];
+    assert_eq!(lists, [None, Some(list), None, Some(Vec::new())]);
+}
+
+#[test]
 fn texts_of_several_lines() {
     let text = "FROM a\nRUN <<EOF\n  # no comment\nEOF\nRUN python3 <<-'A B' > /x && cat <<\"C\"\n\tone\n\tA B\ntwo\nC\nCOPY <<a <<b /d/\n1\na\nb\n\
-                RUN cat <<<EOF; echo '<<X' \"<<Y\" $((1 << 2))\nONBUILD RUN <<E\nx\nE\n";
+                RUN cat <<<EOF; echo '<<X' \"<<Y\" $((1 << 2))\nONBUILD RUN <<E\nx\nE\nRUN cat <<\\EOF > /x\n$y\nEOF\n";
     assert_eq!(
         shown(text),
         [
@@ -75,6 +84,7 @@ fn texts_of_several_lines() {
             "10 COPY <<a <<b /d/ {a true \"1\\n\"} {b true \"\"}",
             "14 RUN cat <<<EOF; echo '<<X' \"<<Y\" $((1 << 2))",
             "15 ONBUILD RUN <<E {E true \"x\\n\"}",
+            "18 RUN cat <<\\EOF > /x {EOF true \"$y\\n\"}",
         ]
     );
 }
@@ -89,6 +99,19 @@ fn what_is_wrong_is_said_with_its_line() {
         (
             "FROM a\nRUN <<EOF\nx",
             "on line 2: unterminated heredoc: there is no line \"EOF\"",
+        ),
+        (
+            "FROM a\nCMD [\"x\", 1]",
+            "on line 2: CMD: when using JSON array syntax, arrays must be comprised of strings only",
+        ),
+        ("FROM a\nARG A = 1", "on line 2: ARG: names can not be blank"),
+        (
+            "FROM a\nCOPY --chown a b",
+            "on line 2: COPY: missing a value on flag: chown",
+        ),
+        (
+            "FROM a\nCOPY --chown=1 --chown=2 a b",
+            "on line 2: COPY: duplicate flag specified: chown",
         ),
         (
             "# escape=x\nFROM a",

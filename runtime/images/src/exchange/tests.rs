@@ -187,6 +187,40 @@ fn directories_that_a_layer_does_not_describe_stay_as_they_are() {
     assert_eq!(history[0].0.created_by, "/bin/sh -c #(nop) ADD x");
 }
 
+/// As BuildKit writes it for two lines that make the same: overlayfs refuses a directory that it is given twice.
+#[test]
+fn of_a_layer_that_is_there_twice_the_upper_place_counts() {
+    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let store = ImageStore::open(here.path()).unwrap();
+    let base = Tar::default().file("etc/gone", "base").finish();
+    let twice = Tar::default()
+        .file("etc/word", "twice")
+        .file("etc/.wh.gone", "")
+        .finish();
+    let between = Tar::default()
+        .file("etc/word", "between")
+        .file("etc/gone", "back")
+        .file("kept", "")
+        .finish();
+    let archive = old_archive(&[base, twice.clone(), between, twice], "app");
+    store.load(archive.as_slice(), |_| ()).unwrap();
+    let saved = save(&store, &["app"]);
+    let other = ImageStore::open(there.path()).unwrap();
+    other.load(saved.as_slice(), |_| ()).unwrap();
+    for (store, place) in [(&store, &here), (&other, &there)] {
+        let image = store.resolve("app").unwrap();
+        assert_eq!(image.layers.len(), 4, "the image stays what it is");
+        assert_eq!(image.layers[1], image.layers[3]);
+        let directory = place.path().join("container");
+        let lower = store.container_layers("app", &directory).unwrap().lower;
+        assert_eq!(lower.iter().collect::<BTreeSet<_>>().len(), lower.len());
+        assert_eq!(lower.len(), 4, "with the one of all containers");
+        assert_eq!(fs::read_to_string(lower[1].join("etc/word")).unwrap(), "twice");
+        let is_there = |path: &str| crate::merged::find(&lower, Path::new(path)).is_some();
+        assert!(is_there("etc/word") && is_there("kept") && !is_there("etc/gone"));
+    }
+}
+
 #[test]
 fn an_archive_that_is_not_whole_leaves_nothing() {
     let place = tempfile::tempdir().unwrap();
@@ -282,4 +316,88 @@ fn names_in_an_archive_reach_nothing_else() {
     assert_eq!(plain_name(b"../other/layer.tar", "one"), "other/layer.tar");
     assert_eq!(plain_name(b"../../../etc/passwd", "one"), "etc/passwd");
     assert!(Path::new("/etc/passwd").exists());
+}
+
+/// An archive as docker wrote them before 1.10. Each layer is given its id, its parent and its archive.
+fn first_archive(layers: &[(&str, &str, Vec<u8>)], names: Option<&Value>) -> Vec<u8> {
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut add = |path: &str, bytes: &[u8]| {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o644);
+        archive.append_data(&mut header, path, bytes).unwrap();
+    };
+    for (id, parent, layer) in layers {
+        let known = json!({
+            "id": id, "parent": parent, "created": "2014-01-02T03:04:05Z", "Size": 3, "docker_version": "1.6.0",
+            "container_config": {"Cmd": ["/bin/sh", "-c", format!("#(nop) {id}")]},
+            "config": {"Cmd": ["cat", id], "Env": null}, "architecture": "amd64", "os": "linux",
+        });
+        add(&format!("{id}/VERSION"), b"1.0");
+        add(&format!("{id}/json"), &serde_json::to_vec(&known).unwrap());
+        add(&format!("{id}/layer.tar"), layer);
+    }
+    if let Some(names) = names {
+        add("repositories", &serde_json::to_vec(names).unwrap());
+    }
+    archive.into_inner().unwrap()
+}
+
+#[test]
+fn archives_of_the_first_versions_of_docker_are_read() {
+    let layer = |name: &str| Tar::default().file(name, "x").finish();
+    let layers = [
+        ("aa", "", layer("low")),
+        ("bb", "aa", layer("high")),
+        ("cc", "aa", layer("other")),
+    ];
+    let place = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(place.path()).unwrap();
+    let names = json!({"reg.example.org/app": {"1": "bb", "old": "aa"}});
+    let loaded = store
+        .load(first_archive(&layers, Some(&names)).as_slice(), |_| ())
+        .unwrap();
+    let shown = |loaded: &Loaded| {
+        let names: Vec<String> = loaded.names.iter().map(Reference::familiar).collect();
+        (names, loaded.image.config.cmd.clone().unwrap().0)
+    };
+    let strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    assert_eq!(
+        loaded.iter().map(shown).collect::<Vec<_>>(),
+        [
+            (strings(&["reg.example.org/app:old"]), strings(&["cat", "aa"])),
+            (strings(&["reg.example.org/app:1"]), strings(&["cat", "bb"])),
+            (Vec::new(), strings(&["cat", "cc"])),
+        ]
+    );
+    let image = &loaded[1].image;
+    let digests = [&layers[0].2, &layers[1].2].map(|layer| crate::digest::of(layer));
+    assert_eq!(image.layers, digests);
+    let steps = store.history(&image.id).unwrap();
+    let steps: Vec<&str> = steps.iter().map(|(step, _)| step.created_by.as_str()).collect();
+    assert_eq!(steps, ["/bin/sh -c #(nop) aa", "/bin/sh -c #(nop) bb"]);
+
+    // Of a later one without names, only what no other image is made of.
+    let unnamed = store
+        .load(first_archive(&layers[..2], None).as_slice(), |_| ())
+        .unwrap();
+    assert_eq!((unnamed.len(), &unnamed[0].image.id), (1, &image.id));
+    let circle = [("aa", "bb", layer("low")), ("bb", "aa", layer("high"))];
+    for (layers, names, reason) in [
+        (&layers[1..], None, "aa/json is missing"),
+        (
+            &layers[..],
+            Some(json!({"app": {"1": "dd"}})),
+            "dd/json is missing",
+        ),
+        (
+            &circle[..],
+            Some(json!({"app": {"1": "aa"}})),
+            "more than 127 layers",
+        ),
+    ] {
+        let refused = store.load(first_archive(layers, names.as_ref()).as_slice(), |_| ());
+        let refused = refused.unwrap_err().to_string();
+        assert!(refused.contains(reason), "{refused}");
+    }
 }

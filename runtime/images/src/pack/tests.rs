@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::*;
 
-fn packed(path: &Path, manner: Manner) -> Vec<u8> {
+fn packed(path: &Path, manner: PackMode) -> Vec<u8> {
     let mut bytes = Vec::new();
     let directory = File::open(path).unwrap().into();
     pack_directory(directory, b".", manner, &[b"skipped"], None, &mut bytes).unwrap();
@@ -26,7 +26,7 @@ fn another_reader_finds_everything() {
     fs::write(root.join(&long), "x").unwrap();
     fs::write(root.join("skipped"), "x").unwrap();
     fs::set_permissions(root.join("a/b"), fs::Permissions::from_mode(0o2750)).unwrap();
-    let bytes = packed(root, Manner::Everything);
+    let bytes = packed(root, PackMode::Everything);
     let mut archive = tar::Archive::new(bytes.as_slice());
     let mut seen = Vec::new();
     for entry in archive.entries().unwrap() {

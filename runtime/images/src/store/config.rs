@@ -1,6 +1,7 @@
 //! The configuration document of an image, whose digest is the image's id.
 
 use berth_wire::docker::{ImageConfig, nullable};
+use berth_wire::oci::Platform;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -12,6 +13,12 @@ use super::Image;
 pub(crate) struct Document {
     #[serde(default, deserialize_with = "nullable")]
     architecture: String,
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
+    variant: String,
     #[serde(default, deserialize_with = "nullable")]
     os: String,
     #[serde(default, deserialize_with = "nullable")]
@@ -72,6 +79,7 @@ impl Document {
         let created = now();
         Self {
             architecture: architecture().to_owned(),
+            variant: String::new(),
             os: "linux".to_owned(),
             created: created.clone(),
             author: String::new(),
@@ -97,16 +105,27 @@ impl Document {
             said.2.clone_into(&mut step.created_by);
         }
         document.architecture.clone_from(&parent.architecture);
+        document.variant.clone_from(&parent.variant);
         let (own, history) = (document.rootfs.diff_ids, document.history);
         document.rootfs.diff_ids = parent.rootfs.diff_ids.iter().cloned().chain(own).collect();
         document.history = parent.history.iter().cloned().chain(history).collect();
         document
     }
 
+    /// The same for another platform, as far as that is said.
+    pub(crate) fn on(mut self, platform: &Platform) -> Self {
+        if !platform.architecture.is_empty() {
+            self.architecture.clone_from(&platform.architecture);
+            self.variant.clone_from(&platform.variant);
+        }
+        self
+    }
+
     /// An image of nothing, for this machine.
     pub(crate) fn empty() -> Self {
         Self {
             architecture: architecture().to_owned(),
+            variant: String::new(),
             os: "linux".to_owned(),
             created: now(),
             author: String::new(),

@@ -15,7 +15,7 @@ use crate::difference::open_below;
 use crate::digest;
 use crate::error::ImageError;
 use crate::ids::Ids;
-use crate::pack::{Manner, own_digest};
+use crate::pack::{PackMode, own_digest};
 use crate::place_files::piped;
 use crate::reference::Reference;
 use crate::unpack::Unpacked;
@@ -199,7 +199,7 @@ impl ImageStore {
         let failed = || ImageError::io(format!("reading {upper:?}"));
         let directory = fs::File::open(upper).map_err(failed())?;
         piped(
-            (directory.into(), Manner::Layer, &[], Some(ids)),
+            (directory.into(), PackMode::Layer, &[], Some(ids)),
             |reader| self.unpack_layer(reader, place),
             |error| failed()(error),
         )

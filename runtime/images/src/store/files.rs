@@ -129,7 +129,7 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(ImageError::io(format!("reading {path:?}"))(error)),
     };
-    let damaged = || ImageError::Damaged {
+    let damaged = || ImageError::NamesDamaged {
         path: path.to_owned(),
     };
     let found: Names = serde_json::from_slice(&bytes).map_err(|_| damaged())?;

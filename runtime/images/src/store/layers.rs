@@ -95,9 +95,11 @@ impl ImageStore {
     pub(super) fn load_layers(&self) -> Result<BTreeMap<String, Layer>, ImageError> {
         let mut layers = BTreeMap::new();
         for (digest, path) in files::digests(&self.root.join("layers"))? {
-            let Some(size) = files::read_size(&path) else {
-                return Err(ImageError::Damaged { path });
-            };
+            // Without an image it is of a pull that a power cut has ended, and goes. What an image has is whole, or is fetched again.
+            let size = files::read_size(&path).unwrap_or_else(|| {
+                tracing::warn!(?path, "a layer is not whole");
+                0
+            });
             let archive = fs::read(path.join(ARCHIVE_NAME)).ok();
             let archive = archive.and_then(|bytes| serde_json::from_slice(&bytes).ok());
             let archive = archive.filter(|_| path.join(ARCHIVE).exists());
@@ -326,13 +328,32 @@ impl ImageStore {
     /// Makes sure that all layers are there.
     pub(crate) fn check_layers(&self, image: &Image) -> Result<(), ImageError> {
         let missing = image.layers.iter().find(|layer| !self.files_of(layer).is_dir());
-        missing.map_or(Ok(()), |layer| {
-            Err(ImageError::LayerMissing {
-                image: image.id.clone(),
-                layer: layer.clone(),
-                path: self.files_of(layer),
-            })
-        })
+        missing.map_or(Ok(()), |layer| Err(self.missing(&image.id, layer)))
+    }
+
+    /// An image lacks the files of a layer. Where it came from a registry they are there.
+    pub(crate) fn missing(&self, image: &str, layer: &str) -> ImageError {
+        let digests = self.state().image(image).map(|image| image.digests);
+        let again = match digests.unwrap_or_default().first() {
+            Some(name) => format!("docker pull {name} fetches them again"),
+            None => "load, import or build the image again, or put the directory back".to_owned(),
+        };
+        ImageError::LayerMissing {
+            image: image.to_owned(),
+            layer: layer.to_owned(),
+            path: self.files_of(layer),
+            again,
+        }
+    }
+
+    /// The image that a reference means, if all its layers are there.
+    ///
+    /// # Errors
+    /// As [`ImageStore::resolve`], and [`ImageError::LayerMissing`].
+    pub fn resolve_whole(&self, reference: &str) -> Result<Image, ImageError> {
+        let image = self.resolve(reference)?;
+        self.check_layers(&image)?;
+        Ok(image)
     }
 
     pub(crate) fn files_of(&self, layer: &str) -> PathBuf {
@@ -353,7 +374,7 @@ impl ImageStore {
     pub fn tidy(&self) {
         let changing = self.changing();
         if let Err(error) = self.drop_unused() {
-            tracing::warn!(%error, "layers that nobody needs could not be removed");
+            tracing::warn!(%error, "unused layers could not be removed");
         }
         drop(changing);
         self.sweep();

@@ -1,6 +1,8 @@
 //! Names of images: which image they mean, and how they are given.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::time::SystemTime;
 
 use super::{ImageStore, State, files, hex, write_file};
 use crate::error::ImageError;
@@ -18,8 +20,32 @@ impl ImageStore {
         let _changing = self.changing();
         let (id, _) = self.state().find(source)?;
         self.set_names(|names| {
-            names.insert(target, id);
-        })
+            names.insert(target, id.clone());
+        })?;
+        self.note_naming(&id);
+        Ok(())
+    }
+
+    /// When an image was given a name last; none for one that has none.
+    ///
+    /// # Errors
+    /// As [`ImageStore::resolve`], or when the disk refuses.
+    pub fn named_at(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
+        let (id, _) = self.state().find(reference)?;
+        if self.state().names_of(&id).next().is_none() {
+            return Ok(None);
+        }
+        let read = fs::metadata(self.config_path(&id)).and_then(|file| file.modified());
+        read.map(Some)
+            .map_err(ImageError::io("reading when an image got its name"))
+    }
+
+    /// Its configuration never changes, so that the time of that file is free to tell this.
+    pub(super) fn note_naming(&self, id: &str) {
+        let file = File::open(self.config_path(id));
+        if let Err(error) = file.and_then(|file| file.set_modified(SystemTime::now())) {
+            tracing::debug!(%error, id, "when an image got its name is not noted");
+        }
     }
 
     /// The names with a tag that an image has in a repository; all that the text means if it has a tag itself.

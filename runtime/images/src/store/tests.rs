@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::SystemTime;
 
 use berth_wire::docker::ImageConfig;
 
@@ -269,6 +270,10 @@ fn what_was_left_half_done_is_removed() {
     let unused = place.path().join("layers").join("0".repeat(64));
     fs::create_dir_all(unused.join("diff")).unwrap();
     fs::write(unused.join("size"), "0").unwrap();
+    // What a power cut leaves of a layer that was on its way.
+    let torn = place.path().join("layers").join("1".repeat(64));
+    fs::create_dir_all(torn.join("diff")).unwrap();
+    fs::write(torn.join("size"), "").unwrap();
     let store = ImageStore::open(place.path()).unwrap();
     assert_eq!(parts(place.path()), (1, 1, 0));
     assert_eq!(store.resolve("app").unwrap(), image);
@@ -305,7 +310,7 @@ fn a_layer_that_is_missing_is_named_and_can_be_put_back() {
             let error = store.container_layers(id, &directory).unwrap_err();
             assert_eq!(error.kind(), ImageErrorKind::Internal);
             assert!(
-                matches!(&error, ImageError::LayerMissing { image, layer, path }
+                matches!(&error, ImageError::LayerMissing { image, layer, path, .. }
                     if image == id && *layer == below.layers[0] && *path == files),
                 "{error}"
             );
@@ -359,18 +364,38 @@ fn a_damaged_configuration_costs_its_image_only() {
 }
 
 #[test]
+fn damaged_names_can_be_deleted_and_cost_the_names() {
+    let place = tempfile::tempdir().unwrap();
+    let root = place.path();
+    let image = import(&ImageStore::open(root).unwrap(), "a", Some("app"));
+    let names = root.join("names.json");
+    fs::write(&names, "").unwrap();
+    let error = ImageStore::open(root).unwrap_err().to_string();
+    assert!(error.contains("delete it"), "{error}");
+    fs::remove_file(names).unwrap();
+    let store = ImageStore::open(root).unwrap();
+    let left = store.list().unwrap();
+    assert_eq!((&left[0].id, left[0].names.len()), (&image.id, 0));
+    store.tag(&image.id, "app").unwrap();
+    store.container_layers("app", &root.join("container")).unwrap();
+}
+
+#[test]
 fn other_formats_are_named() {
     let place = tempfile::tempdir().unwrap();
     let root = place.path();
     import(&ImageStore::open(root).unwrap(), "a", Some("app"));
     fs::write(root.join("names.json"), r#"{"version":3,"names":{}}"#).unwrap();
     let error = ImageStore::open(root).unwrap_err().to_string();
-    assert!(error.ends_with("has the unknown format \"version 3\""), "{error}");
+    assert!(
+        error.ends_with("has format \"version 3\" and was written by a newer berth: start that one"),
+        "{error}"
+    );
     fs::remove_file(root.join("names.json")).unwrap();
     fs::write(root.join("format"), "berth images 9\n").unwrap();
     let error = ImageStore::open(root).unwrap_err().to_string();
     assert!(
-        error.ends_with("has the unknown format \"berth images 9\\n\""),
+        error.contains("has format \"berth images 9\\n\" and was written by a newer berth"),
         "{error}"
     );
 }
@@ -562,4 +587,17 @@ fn unpacking_may_pause_before_every_file() {
     let root = store.temporary();
     store.unpack_plain_layer(tar.finish().as_slice(), &root).unwrap();
     assert!(counting.0.load(Ordering::Relaxed) >= FILES);
+}
+
+#[test]
+fn an_image_tells_when_it_got_a_name() {
+    let place = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(place.path()).unwrap();
+    let image = import(&store, "content", None);
+    assert_eq!(store.named_at(&image.id).unwrap(), None);
+    let old = SystemTime::UNIX_EPOCH;
+    let file = fs::File::open(store.config_path(&image.id)).unwrap();
+    file.set_modified(old).unwrap();
+    store.tag(&image.id, "app").unwrap();
+    assert!(store.named_at("app").unwrap().unwrap() > old);
 }

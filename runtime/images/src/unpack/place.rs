@@ -147,7 +147,9 @@ impl LayerDirectory {
             // What is mounted there is there for a container.
             Into::There(how) => {
                 let owner = how.ids.and_then(|ids| ids.on_disk(0, 0));
-                (inside, how.keep_files, owner)
+                let seen = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+                let resolve = if how.follow_links { seen } else { inside };
+                (resolve, how.keep_files, owner)
             }
         };
         Self {
@@ -196,7 +198,8 @@ impl LayerDirectory {
                 Err(Errno::EXIST) => false,
                 Err(errno) => return Err(errno.into()),
             };
-            let next = open_directory(here, std::slice::from_ref(part), self.resolve);
+            // From the root on: a link may lead anywhere below it.
+            let next = open_directory(self.root.as_fd(), &path[..=index], self.resolve);
             let next = next.map_err(not_a_directory)?;
             if let (true, Some(next)) = (is_new, &next) {
                 if let Some((user, group)) = self.owner {
@@ -451,6 +454,7 @@ fn open_directory(
     if path.is_empty() {
         return Ok(None);
     }
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    flags.set(OFlags::NOFOLLOW, resolve.contains(ResolveFlags::NO_SYMLINKS));
     openat2(from, path.join(&b'/').as_slice(), flags, Mode::empty(), resolve).map(Some)
 }

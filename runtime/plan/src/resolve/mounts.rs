@@ -26,8 +26,11 @@ const PROC_FILES: [&str; 8] = [
     "uptime",
 ];
 
-/// Places that the system itself is made of.
+/// Places that the system itself is made of: only something of the host can stand there instead.
 const SYSTEM: [&str; 3] = ["/dev", "/dev/pts", "/sys"];
+
+/// Where processes are seen.
+const PROC: &str = "/proc";
 
 pub(super) fn resolve(
     request: &CreateRequest,
@@ -37,7 +40,7 @@ pub(super) fn resolve(
 ) -> Result<Vec<UserMount>, PlanError> {
     let host = &request.host_config;
     let binds = host.binds.iter().flatten().map(|text| bind(text, facts));
-    let listed = host.mounts.iter().flatten().map(mount);
+    let listed = host.mounts.iter().flatten().map(|asked| mount(asked, facts));
     let tmpfs = host.tmpfs.iter().map(|(path, options)| tmpfs(path, options));
     let mut mounts = Vec::new();
     let mut targets = BTreeSet::new();
@@ -106,6 +109,11 @@ pub(super) fn clean(text: &str) -> Option<PathBuf> {
 
 /// The place of a mount, if something may be mounted there.
 fn target(text: &str) -> Result<PathBuf, PlanError> {
+    target_of(text, None)
+}
+
+/// The same for a path of the host. The host's own devices, `/sys` and `/proc` may take the place of the container's.
+fn target_of(text: &str, of_host: Option<&Path>) -> Result<PathBuf, PlanError> {
     let refuse = |reason| PlanError::MountTarget {
         target: text.to_owned(),
         reason,
@@ -114,10 +122,13 @@ fn target(text: &str) -> Result<PathBuf, PlanError> {
     if path == Path::new("/") {
         return Err(PlanError::MountRoot);
     }
-    if SYSTEM.iter().any(|system| path == Path::new(system)) {
+    if of_host.is_none() && SYSTEM.iter().any(|system| path == Path::new(system)) {
         return Err(refuse("the system itself is made of it"));
     }
-    let of_proc = path.strip_prefix("/proc").ok();
+    if path == Path::new(PROC) && of_host == Some(Path::new(PROC)) {
+        return Ok(path);
+    }
+    let of_proc = path.strip_prefix(PROC).ok();
     if of_proc.is_some_and(|rest| !PROC_FILES.iter().any(|file| rest == Path::new(file))) {
         return Err(refuse("nothing can be mounted on /proc or below it"));
     }
@@ -156,9 +167,9 @@ fn bind(text: &str, facts: &Facts) -> Result<UserMount, PlanError> {
         return Err(PlanError::Volume(text.to_owned()));
     }
     let host_path = clean(source);
-    let options = mode(options, host_path.is_none(), facts)?;
+    let options = mode(options, host_path.as_deref(), facts)?;
     let kind = if host_path.is_some() { "bind" } else { "volume" };
-    let target = target(place).map_err(|reason| bind_of(text, kind, reason))?;
+    let target = target_of(place, host_path.as_deref()).map_err(|reason| bind_of(text, kind, reason))?;
     let relabels = |path: &PathBuf| options.relabel.is_some() && !lsm::may_be_relabelled(path);
     if let Some(path) = host_path.as_ref().filter(|path| relabels(path)) {
         return Err(PlanError::Relabel(path.display().to_string()));
@@ -195,12 +206,25 @@ struct Mode {
     relabel: Option<Relabel>,
 }
 
-/// Each kind of option at most once.
-fn mode(text: &str, volume: bool, facts: &Facts) -> Result<Mode, PlanError> {
+/// How mounts travel that nobody has said anything about. What holds the engine's own mounts, or is among them, follows the host: a
+/// container that kept its copies would keep the layers of others from being unmounted.
+fn usual_propagation(path: &Path, facts: &Facts) -> Propagation {
+    let data = &facts.data_dir;
+    let is_near = data.is_absolute() && (data.starts_with(path) || path.starts_with(data));
+    if is_near {
+        Propagation::Slave
+    } else {
+        Propagation::Private
+    }
+}
+
+/// Each kind of option at most once. Without a path of the host it is about a volume.
+fn mode(text: &str, host_path: Option<&Path>, facts: &Facts) -> Result<Mode, PlanError> {
+    let volume = host_path.is_none();
     let mut mode = Mode {
         read_only: false,
         copy: true,
-        propagation: Propagation::Private,
+        propagation: host_path.map_or(Propagation::Private, |path| usual_propagation(path, facts)),
         relabel: None,
     };
     let (mut access, mut label, mut copies, mut travels, mut consistency) = (0, 0, 0, 0, 0);
@@ -272,7 +296,7 @@ pub fn volume_name(text: &str) -> Result<String, PlanError> {
 }
 
 /// An entry of `Mounts`.
-fn mount(mount: &Mount) -> Result<UserMount, PlanError> {
+fn mount(mount: &Mount, facts: &Facts) -> Result<UserMount, PlanError> {
     let wrong = |reason| PlanError::MountConfig {
         kind: mount.kind.clone(),
         reason,
@@ -280,7 +304,9 @@ fn mount(mount: &Mount) -> Result<UserMount, PlanError> {
     if mount.target.is_empty() {
         return Err(wrong("field Target must not be empty"));
     }
-    let place = target(&mount.target).map_err(|reason| mount_of(&mount.kind, reason))?;
+    let of_host = (mount.kind == "bind").then(|| clean(&mount.source)).flatten();
+    let place =
+        target_of(&mount.target, of_host.as_deref()).map_err(|reason| mount_of(&mount.kind, reason))?;
     if !["", "default", "consistent", "cached", "delegated"].contains(&mount.consistency.as_str()) {
         return Err(PlanError::UnsupportedValue {
             option: "Mounts.Consistency",
@@ -307,7 +333,7 @@ fn mount(mount: &Mount) -> Result<UserMount, PlanError> {
     let mut flags = flags(mount.read_only);
     let source = match mount.kind.as_str() {
         "bind" if mount.source.is_empty() => return Err(wrong("field Source must not be empty")),
-        "bind" => host_source(mount)?,
+        "bind" => host_source(mount, facts)?,
         "volume" => volume_source(mount)?,
         "tmpfs" => {
             if !mount.source.is_empty() {
@@ -330,12 +356,12 @@ fn mount(mount: &Mount) -> Result<UserMount, PlanError> {
     })
 }
 
-fn host_source(mount: &Mount) -> Result<MountSource, PlanError> {
+fn host_source(mount: &Mount, facts: &Facts) -> Result<MountSource, PlanError> {
     let options = mount.bind_options.clone().unwrap_or_default();
     let path = clean(&mount.source)
         .ok_or_else(|| mount_of(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
     let travels = match options.propagation.as_str() {
-        "" => Propagation::Private,
+        "" => usual_propagation(&path, facts),
         word => {
             propagation(word).ok_or_else(|| mount_of(&mount.kind, PlanError::Propagation(word.to_owned())))?
         }

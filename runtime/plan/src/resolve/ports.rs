@@ -9,8 +9,12 @@ use crate::error::PlanError;
 use crate::spec::{Network, PublishedPort};
 use crate::step::Protocol;
 
-/// Ports of one container that are published: each keeps a socket open for each family. More are refused.
-const MAX_PUBLISHED: usize = 4096;
+/// Ports of one container that sockets hold, one for each family. Where there are more, those that follow each other are led by rules
+/// of the kernel alone; what is left over beyond this is refused.
+const MAX_HELD: usize = 4096;
+
+/// Ports of one container that are published, for each family: all that both protocols have. More are refused.
+const MAX_PUBLISHED: usize = 2 * 65_535;
 
 /// Bindings in the order of ports. Only a container on the bridge has any: with the host's network its ports are the
 /// host's already, without a network there are none.
@@ -42,6 +46,7 @@ pub(super) fn resolve(
                     host_ip,
                     host_port,
                     last_port,
+                    more: 0,
                 });
             }
         }
@@ -60,16 +65,56 @@ pub(super) fn resolve(
                     host_ip,
                     host_port: 0,
                     last_port: 0,
+                    more: 0,
                 }));
             }
             list
         })
         .collect();
-    let of_family = |v6| published.iter().filter(move |port| port.host_ip.is_ipv6() == v6);
-    if of_family(false).count().max(of_family(true).count()) > MAX_PUBLISHED {
-        return Err(PlanError::Limit("too many published ports: the limit is 4096"));
+    if of_family(&published) > MAX_PUBLISHED {
+        return Err(PlanError::Limit("too many published ports: the limit is 131070"));
     }
-    Ok(published)
+    if of_family(&published) <= MAX_HELD {
+        return Ok(published);
+    }
+    let rows = in_rows(published);
+    if of_family(&rows) > MAX_HELD {
+        return Err(PlanError::Limit(
+            "too many published ports: the limit is 4096, and 131070 for ranges that have as many ports of the host",
+        ));
+    }
+    Ok(rows)
+}
+
+/// How many there are of the family that has more.
+fn of_family(ports: &[PublishedPort]) -> usize {
+    let six = ports.iter().filter(|port| port.host_ip.is_ipv6()).count();
+    six.max(ports.len() - six)
+}
+
+/// Takes ports together that follow each other on both sides. They come in the order of the container's ports.
+fn in_rows(ports: Vec<PublishedPort>) -> Vec<PublishedPort> {
+    let mut rows: Vec<PublishedPort> = Vec::new();
+    // The last row of those that have an address and the distance between both sides in common.
+    let mut last: BTreeMap<(Protocol, IpAddr, u16), usize> = BTreeMap::new();
+    for port in ports {
+        if port.host_port == 0 || port.last_port > 0 {
+            rows.push(port);
+            continue;
+        }
+        let distance = port.host_port.wrapping_sub(port.container_port);
+        let place = last
+            .entry((port.protocol, port.host_ip, distance))
+            .or_insert(rows.len());
+        let follows = |row: &PublishedPort| port.container_port - row.container_port == row.more + 1;
+        if rows.get(*place).is_some_and(follows) {
+            rows[*place].more += 1;
+        } else {
+            *place = rows.len();
+            rows.push(port);
+        }
+    }
+    rows
 }
 
 fn single(option: &'static str, text: &str) -> Result<(u16, Protocol), PlanError> {

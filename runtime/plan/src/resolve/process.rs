@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use berth_wire::docker::{ContainerConfig, ImageConfig, Words};
+use berth_wire::signal;
 
 use super::HOSTNAME_DIGITS;
 use super::mounts::clean;
@@ -16,47 +17,6 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 /// The kernel's limit for host and domain names, in bytes.
 const NAME_LIMIT: usize = 64;
-
-/// The name and number of each signal.
-const SIGNALS: [(&str, u8); 34] = [
-    ("HUP", 1),
-    ("INT", 2),
-    ("QUIT", 3),
-    ("ILL", 4),
-    ("TRAP", 5),
-    ("ABRT", 6),
-    ("IOT", 6),
-    ("BUS", 7),
-    ("FPE", 8),
-    ("KILL", 9),
-    ("USR1", 10),
-    ("SEGV", 11),
-    ("USR2", 12),
-    ("PIPE", 13),
-    ("ALRM", 14),
-    ("TERM", 15),
-    ("STKFLT", 16),
-    ("CHLD", 17),
-    ("CLD", 17),
-    ("CONT", 18),
-    ("STOP", 19),
-    ("TSTP", 20),
-    ("TTIN", 21),
-    ("TTOU", 22),
-    ("URG", 23),
-    ("XCPU", 24),
-    ("XFSZ", 25),
-    ("VTALRM", 26),
-    ("PROF", 27),
-    ("WINCH", 28),
-    ("IO", 29),
-    ("POLL", 29),
-    ("PWR", 30),
-    ("SYS", 31),
-];
-
-/// The first and the last real-time signal that programs may use.
-const REAL_TIME: (u8, u8) = (34, 64);
 
 /// Kernel settings that belong to the container's own namespaces.
 const SETTINGS: [&str; 9] = [
@@ -185,36 +145,8 @@ fn name(option: &'static str, asked: &str) -> Result<String, PlanError> {
 pub(super) fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Result<u8, PlanError> {
     match (config.stop_signal.as_str(), image.stop_signal.as_str()) {
         ("", "") => Ok(0),
-        ("", text) | (text, _) => signal(text).ok_or_else(|| PlanError::Signal(text.to_owned())),
+        ("", text) | (text, _) => signal::number(text).ok_or_else(|| PlanError::Signal(text.to_owned())),
     }
-}
-
-/// A number, or a name with or without `SIG`, in any case.
-fn signal(text: &str) -> Option<u8> {
-    let (first, last) = REAL_TIME;
-    if let Ok(number) = text.parse::<u8>() {
-        return (1..=last).contains(&number).then_some(number);
-    }
-    let name = text.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let offset = |text: &str, sign| match text {
-        "" => Some(0),
-        text => text
-            .strip_prefix(sign)?
-            .parse::<u8>()
-            .ok()
-            .filter(|offset| *offset <= last - first),
-    };
-    if let Some(text) = name.strip_prefix("RTMIN") {
-        return Some(first + offset(text, '+')?);
-    }
-    if let Some(text) = name.strip_prefix("RTMAX") {
-        return Some(last - offset(text, '-')?);
-    }
-    SIGNALS
-        .iter()
-        .find(|(known, _)| *known == name)
-        .map(|(_, number)| *number)
 }
 
 /// Names as paths below `/proc/sys`.

@@ -32,6 +32,7 @@ fn facts() -> Facts {
         users: None,
         kernel_release: String::new(),
         hostname: String::new(),
+        data_dir: std::path::PathBuf::new(),
     }
 }
 
@@ -225,7 +226,34 @@ fn bounds() {
     let ports = r#"{"ExposedPorts":{"1-65535/tcp":{}},"HostConfig":{"PublishAllPorts":true}}"#;
     assert_eq!(
         error(ports, &facts),
-        "too many published ports: the limit is 4096"
+        "too many published ports: the limit is 4096, and 131070 for ranges that have as many ports of the host"
+    );
+}
+
+#[test]
+fn many_ports_become_rows() {
+    let binding = |port: u32, host: u32| format!(r#""{port}/udp":[{{"HostPort":"{host}"}}]"#);
+    let published = |bindings: Vec<String>| {
+        let request = format!(
+            r#"{{"HostConfig":{{"PortBindings":{{{}}}}}}}"#,
+            bindings.join(",")
+        );
+        let rows = spec(&request, &facts()).expect("understood").published;
+        let rows = rows.into_iter().filter(|row| row.host_ip.is_ipv4());
+        rows.map(|row| (row.container_port, row.host_port, row.more))
+            .collect::<Vec<_>>()
+    };
+    // As many as sockets can hold stay by themselves.
+    let few = published((1..=4096).map(|port| binding(port, port)).collect());
+    assert_eq!((few.len(), few[0]), (4096, (1, 1, 0)));
+    let all = published((1..=65_535).map(|port| binding(port, port)).collect());
+    assert_eq!(all, [(1, 1, 65_534)]);
+    let single = binding(5060, 15_060);
+    let range = (10_000..=20_000).map(|port| binding(port, port + 10_000));
+    let gap = range.filter(|text| !text.starts_with(r#""15000/"#));
+    assert_eq!(
+        published(gap.chain([single]).collect()),
+        [(5060, 15_060, 0), (10_000, 20_000, 4999), (15_001, 25_001, 4999)]
     );
 }
 
@@ -258,5 +286,30 @@ fn parents_of_control_groups_are_plain_and_short() {
     ] {
         let refused = parent(&path).unwrap_err().to_string();
         assert_eq!(refused, format!("invalid CgroupParent: {path:?}: {reason}"));
+    }
+}
+
+#[test]
+fn calls_that_a_profile_forbids_in_vain_are_named() {
+    let facts = facts();
+    for (profile, named) in [
+        (
+            r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[
+                {"names":["ptrce","mkdir"],"action":"SCMP_ACT_ERRNO"},
+                {"name":"Mount","action":"SCMP_ACT_KILL"},
+                {"names":["opnat"],"action":"SCMP_ACT_ALLOW"},
+                {"names":["vm86","arm_fadvise64_64"],"action":"SCMP_ACT_ERRNO"},
+                {"names":["s390_runtime_instr"],"action":"SCMP_ACT_ERRNO","includes":{"arches":["s390x"]}}]}"#,
+            vec!["Mount", "ptrce"],
+        ),
+        // What is not named is forbidden anyway.
+        (
+            r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{"names":["ptrce"],"action":"SCMP_ACT_KILL"}]}"#,
+            vec![],
+        ),
+    ] {
+        let option = serde_json::json!({ "HostConfig": { "SecurityOpt": [format!("seccomp={profile}")] } });
+        let spec = spec(&option.to_string(), &facts).unwrap();
+        assert_eq!(crate::unknown_calls(&spec, &facts), named);
     }
 }

@@ -3,10 +3,11 @@
 //! Several arguments of one rule must all fit; of several rules for one call the first that fits counts. A rule without
 //! arguments is the last of its call.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
+use super::is_let_through;
 use super::program::{Action, Comparison, Rule};
 use super::tables::Table;
 use crate::capabilities;
@@ -136,6 +137,18 @@ impl Profile {
         table.is_native() || (!silent && table.names.last().is_some_and(lists))
     }
 
+    /// The names of the calls that are forbidden though others are not.
+    pub(super) fn forbidden(&self, table: &Table, capabilities: u64, facts: &Facts) -> BTreeSet<&str> {
+        let forbids = |answer: Result<u32, PlanError>| answer.is_ok_and(|answer| !is_let_through(answer));
+        if forbids(self.default()) {
+            return BTreeSet::new();
+        }
+        let calls = self.syscalls.iter().flatten();
+        let calls = calls.filter(|calls| forbids(answer(&calls.action, calls.errno_ret)));
+        let calls = calls.filter(|calls| calls.applies(table, capabilities, facts));
+        calls.flat_map(Calls::names).collect()
+    }
+
     /// What becomes of each call of one table.
     pub(super) fn actions(
         &self,
@@ -152,12 +165,8 @@ impl Profile {
             if !calls.applies(table, capabilities, facts) {
                 continue;
             }
-            let numbers = calls
-                .name
-                .iter()
-                .chain(calls.names.iter().flatten())
-                // What this machine does not have cannot be called either.
-                .filter_map(|name| table.numbers.get(name.as_str()));
+            // What this machine does not have cannot be called either.
+            let numbers = calls.names().filter_map(|name| table.numbers.get(name));
             for number in numbers {
                 let (own, last) = rules.entry(*number).or_default();
                 if comparisons.is_empty() {
@@ -186,6 +195,11 @@ impl Profile {
 }
 
 impl Calls {
+    fn names(&self) -> impl Iterator<Item = &str> {
+        let names = self.name.iter().chain(self.names.iter().flatten());
+        names.map(String::as_str)
+    }
+
     fn applies(&self, table: &Table, capabilities: u64, facts: &Facts) -> bool {
         let held = |name: &String| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
         let here = |name: &String| table.machines.contains(&name.as_str());

@@ -355,6 +355,7 @@ fn facts() -> Facts {
         users: None,
         kernel_release: "6.18.0-x".to_owned(),
         hostname: String::new(),
+        data_dir: std::path::PathBuf::new(),
     }
 }
 

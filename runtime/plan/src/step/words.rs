@@ -58,10 +58,15 @@ impl Display for HostStep {
                 host_port,
                 address,
                 port,
+                more,
             } => {
                 let place = SocketAddr::new(*host_address, *host_port);
                 let to = SocketAddr::new(*address, *port);
-                write!(formatter, "publish {place}/{protocol} to {to}")
+                write!(formatter, "publish {place}/{protocol} to {to}")?;
+                if *more > 0 {
+                    write!(formatter, " and {more} further ports")?;
+                }
+                Ok(())
             }
         }
     }

@@ -260,6 +260,7 @@ fn fill(
         term: head.term.max(1),
         voters: roster.voters.iter().copied().collect(),
         roster,
+        level: 0,
     };
     let hard_state = HardState {
         term: mark.term,

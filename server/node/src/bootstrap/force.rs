@@ -171,6 +171,7 @@ fn alone(saved_state: &RecoveredState, id: u64) -> Persist {
         term: saved_state.term + 1,
         voters: vec![id],
         roster,
+        level: 0,
     };
     let hard_state = HardState {
         term: mark.term,

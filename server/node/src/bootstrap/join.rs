@@ -158,6 +158,7 @@ mod tests {
                     client_urls: Vec::new(),
                 })
                 .collect(),
+            led: true,
         }
     }
 

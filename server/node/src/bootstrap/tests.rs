@@ -1,31 +1,15 @@
 //! Times in ticks, and what flags about the forming of a cluster come to.
 
 use super::{check, limits, new_member};
-use crate::config::{ClientLimits, InitialCluster, NodeConfig};
+use crate::config::{InitialCluster, NodeConfig};
 use std::time::Duration;
 
 pub(super) fn config(heartbeat: u64, election: u64) -> NodeConfig {
     NodeConfig {
-        name: "b".to_owned(),
-        data_dir: "/nonexistent".into(),
-        client_listen: Vec::new(),
         peer_listen: vec![([127, 0, 0, 1], 0).into()],
-        advertise_client_urls: Vec::new(),
-        advertise_peer_urls: Vec::new(),
-        initial_cluster: None,
-        discovery: None,
-        discovery_srv: None,
-        discovery_proxy: None,
-        force_new_cluster: false,
-        snapshot_count: 1,
         heartbeat: Duration::from_millis(heartbeat),
         election_timeout: Duration::from_millis(election),
-        cors: Vec::new(),
-        host_whitelist: Vec::new(),
-        metrics_listen: Vec::new(),
-        clients: ClientLimits::default(),
-        tls: crate::tls::NodeTls::default(),
-        set_log_level: None,
+        ..NodeConfig::new("b", std::path::Path::new("/nonexistent"))
     }
 }
 

@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// Another process has it open.
-    #[error("data directory {} is in use by another process", path.display())]
+    #[error("data directory {} is in use by {holder}", path.display())]
     InUse {
+        /// That process, as far as it is known.
+        holder: String,
         /// The data directory.
         path: PathBuf,
     },

@@ -61,6 +61,11 @@ impl KnownPeers {
         self.met.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether no member was ever met.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.met().members.is_empty()
+    }
+
     /// Whether this caller, which is no member as far as is known, is the one that is known, or the first of its name.
     pub(crate) fn pass(&self, id: u64, birth: u64) -> bool {
         let mut met = self.met();

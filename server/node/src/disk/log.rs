@@ -41,6 +41,11 @@ impl Log {
         self.preparer.room()
     }
 
+    /// Whether the next segment is there, or half of the present one is free.
+    pub(super) fn has_reserve(&self) -> bool {
+        self.journal.is_half_free() || self.preparer.has_spare()
+    }
+
     /// Writes one batch: a mark that voids what stood before, entries, the hard state.
     pub(super) fn append(
         &mut self,

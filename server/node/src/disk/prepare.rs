@@ -23,13 +23,36 @@ type Spare = wal::Spare<File>;
 
 /// Whether there is room for more writes. Cheap to ask, from every thread.
 #[derive(Clone, Debug)]
-pub(crate) struct FreeSpace(Arc<AtomicBool>);
+pub(crate) struct FreeSpace(Arc<Room>);
+
+#[derive(Debug)]
+struct Room {
+    left: AtomicBool,
+    upkeep: AtomicBool,
+}
 
 impl FreeSpace {
+    fn new(left: bool) -> FreeSpace {
+        FreeSpace(Arc::new(Room {
+            left: AtomicBool::new(left),
+            upkeep: AtomicBool::new(true),
+        }))
+    }
+
     /// `false`: take no new proposals, for the log could not grow by another segment. It turns true again by itself,
     /// about a second after space was freed.
     pub(crate) fn is_left(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.0.left.load(Ordering::Acquire)
+    }
+
+    /// `false`: take not even what keeps alive or removes what is there.
+    pub(crate) fn takes_upkeep(&self) -> bool {
+        self.0.upkeep.load(Ordering::Acquire)
+    }
+
+    /// Whether that is to be taken from now on; says whether it is news.
+    pub(crate) fn take_upkeep(&self, takes: bool) -> bool {
+        self.0.upkeep.swap(takes, Ordering::AcqRel) != takes
     }
 }
 
@@ -77,7 +100,7 @@ impl SegmentPreparer {
                 stop: false,
             }),
             changed: Condvar::new(),
-            room: FreeSpace(Arc::new(AtomicBool::new(left))),
+            room: FreeSpace::new(left),
         });
         let own = Arc::clone(&shared);
         let thread = thread::Builder::new()
@@ -116,6 +139,11 @@ impl SegmentPreparer {
         })?;
         self.shared.changed.notify_all();
         Ok(spare)
+    }
+
+    /// Whether the log can go on in another segment.
+    pub(super) fn has_spare(&self) -> bool {
+        !self.shared.lock().ready.is_empty()
     }
 
     /// Space was freed: try again now.
@@ -193,11 +221,14 @@ impl Shared {
     }
 
     fn set_room(&self, left: bool) {
-        if self.room.0.swap(left, Ordering::AcqRel) != left {
+        if self.room.0.left.swap(left, Ordering::AcqRel) != left {
             if left {
                 tracing::info!(dir = %self.dir.display(), "there is room on the disk again");
             } else {
-                tracing::warn!(dir = %self.dir.display(), "no room on the disk for more of the log");
+                tracing::warn!(
+                    dir = %self.dir.display(),
+                    "no room on the disk for more of the log: of writes only renewals and removals are taken"
+                );
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::disk::error::{DiskError, corrupt, failed};
 use crate::disk::files;
 use berth_replica::wal::{Generations, Position, SavedSnapshots};
 use berth_replica::{Roster, SnapshotMark};
-use berth_store::{Restorer, Store};
+use berth_store::{FIRST_LEVEL, Restorer, Store};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -17,6 +17,11 @@ use std::time::{Duration, Instant};
 const GENERATION_VERSION: u64 = 1;
 
 const NAME: &str = "berth-snapshot";
+
+/// The file beside the manifest with [`SnapshotMark::level`]. Earlier versions take no other line in the manifest, and pass over
+/// this file.
+const LEVEL: &str = "level";
+const LEVEL_VERSION: u64 = 1;
 
 /// A database that was closed stays locked until sled's own threads have let go of it, which takes its time on a busy machine.
 /// Nobody else opens one. After that time the snapshot counts as not saved.
@@ -214,6 +219,11 @@ fn build(generation: &Path, mark: &SnapshotMark, store: &Store) -> Result<(), Di
             "the snapshot is not the state it was made from",
         ));
     }
+    if mark.level > FIRST_LEVEL {
+        ChecksummedFile::new(LEVEL, LEVEL_VERSION)
+            .line(LEVEL, mark.level)
+            .write(&generation.join(LEVEL))?;
+    }
     files::sync_tree(generation)?;
     let mut document = ChecksummedFile::new(NAME, GENERATION_VERSION)
         .line("index", mark.index)
@@ -315,10 +325,20 @@ fn read_file_line(line: &str) -> Option<(String, (u64, u32))> {
     inside.then(|| (name.to_owned(), (length, crc)))
 }
 
+/// The level beside a manifest; 0 where there is none.
+fn read_level(path: &Path) -> Result<u16, DiskError> {
+    if !path.exists() {
+        return Ok(0);
+    }
+    let lines = checksummed_file::read(path, LEVEL, LEVEL_VERSION)?;
+    let level = lines.first().and_then(|(_, level)| level.parse().ok());
+    level.ok_or_else(|| corrupt(path, 0, "it tells no level"))
+}
+
 /// Reads a generation. Its files are compared with the manifest before sled sees them: damaged ones can make it panic,
 /// and a left-over `*.generating` file is taken by it for the newest of its own.
 fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), DiskError> {
-    let manifest = read_manifest(&manifest(generation))?;
+    let mut manifest = read_manifest(&manifest(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {
         return Err(corrupt(
             generation,
@@ -326,6 +346,7 @@ fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), 
             "the manifest is not the one of this snapshot",
         ));
     }
+    manifest.mark.level = read_level(&generation.join(LEVEL))?;
     let snapshot = database(generation);
     let mut found = checksums(&snapshot)?;
     let extra: Vec<String> = found

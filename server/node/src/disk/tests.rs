@@ -135,6 +135,7 @@ fn mark(index: u64, term: u64) -> SnapshotMark {
         term,
         voters: vec![7, 9],
         roster: Roster::founding(&[7, 9]),
+        level: 2,
     }
 }
 

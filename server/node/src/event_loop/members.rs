@@ -3,16 +3,18 @@
 
 use crate::event_loop::EventLoop;
 use crate::membership::{MembershipChange, Verdict};
+use crate::peers::LogRoom;
 use berth_replica::{Change, Entry, Input, Message, MessageType, Millis, Role, Status};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 /// What a member asks for that does not know the membership yet: a read that nobody waits for, which changes nothing. Its
 /// answer says nothing, but one who has left meanwhile is told so.
 const NO_READ: [u8; 16] = [0xff; 16];
 
-/// How often a leader without room asks another member to lead. An attempt may fail, as the others may have no room either;
-/// a second leaves each attempt the time that it takes.
+/// How often a leader without room asks a member to lead that has some. An attempt may fail; a second leaves each the time that it
+/// takes.
 const MAKE_WAY_AGAIN_MS: Millis = 1_000;
 
 impl EventLoop {
@@ -146,20 +148,83 @@ impl EventLoop {
         }
     }
 
-    /// A leader whose log cannot grow lets another member lead; what is on its way still fits.
-    fn make_way(&mut self, now: Millis) {
-        if self.room.is_left() || now < self.made_way + MAKE_WAY_AGAIN_MS {
+    /// Where not even renewals fit into the log any more, no time passes for the keys, else all of them would expire. A leader
+    /// whose disk is full looks at the logs of the others, too: theirs may have come to their end before.
+    pub(super) fn watch_room(&mut self, now: Millis) {
+        let is_left = self.room.is_left();
+        let cluster = self.effects.peers.cluster();
+        let leads = self.replica.status().role == Role::Leader;
+        let is_out = |id: &u64| self.effects.peers.reaches(*id) && cluster.room_of(*id) == LogRoom::Nothing;
+        let others_are_out = || leads && self.replica.roster().voters.iter().any(is_out);
+        let possible = is_left || (self.effects.has_reserve() && !others_are_out());
+        cluster.room.set(match (is_left, possible) {
+            (true, _) => LogRoom::Left,
+            (false, true) => LogRoom::Upkeep,
+            (false, false) => LogRoom::Nothing,
+        });
+        if !self.room.take_upkeep(possible) {
             return;
         }
-        tracing::warn!("the disk is full: another member is asked to lead");
-        self.made_way = now;
-        self.hands_over = Some(None);
+        if possible {
+            tracing::info!("renewals are taken again: keys expire when their time is over");
+        } else {
+            tracing::warn!(
+                "the disk is full, and so is the log: no write is taken and no key expires until there is room"
+            );
+        }
+        self.replica.queue(Input::Renewals { possible }, now);
+    }
+
+    /// A leader whose log cannot grow lets another member lead that has room; what is on its way still fits. Where nobody has
+    /// any, each change of the leader would only take some of what is left.
+    fn make_way(&mut self, now: Millis) {
+        if self.room.is_left() {
+            self.stays = false;
+            return;
+        }
+        if now < self.made_way + MAKE_WAY_AGAIN_MS {
+            return;
+        }
+        let peers = &self.effects.peers;
+        let has_room = |id: &u64| peers.reaches(*id) && peers.cluster().room_of(*id) == LogRoom::Left;
+        let own = self.replica.status().id;
+        let voters = &self.replica.roster().voters;
+        let able: Vec<u64> = voters
+            .iter()
+            .copied()
+            .filter(|id| *id != own && has_room(id))
+            .collect();
+        // One after the other, should the first not come to it.
+        let next = able.iter().copied().find(|id| *id > self.asked_to_lead);
+        let Some(next) = next.or(able.first().copied()) else {
+            if !std::mem::replace(&mut self.stays, true) {
+                tracing::warn!(
+                    "the disk is full, and no other member has room: this one leads on and refuses writes"
+                );
+            }
+            return;
+        };
+        tracing::warn!(
+            member = %format_args!("{next:x}"),
+            "the disk is full: another member is asked to lead"
+        );
+        (self.made_way, self.asked_to_lead, self.stays) = (now, next, false);
+        self.hands_over = Some(Some(next));
     }
 
     /// A vote for a member that was added, for each in its turn. The replica refuses it until the member has caught up.
     fn promotion(&mut self) -> Option<Change> {
         let reached = |id: &u64| self.effects.peers.reaches(*id);
         let learners: Vec<u64> = self.replica.roster().learners.iter().copied().collect();
+        let odd = self
+            .odd_voters
+            .as_ref()
+            .is_some_and(|odd| odd.load(Ordering::Relaxed));
+        let voters = self.replica.roster().voters.len();
+        if odd && voters % 2 == 1 && learners.iter().filter(|id| reached(id)).count() < 2 {
+            // One more vote would need one more for a majority, and help nobody.
+            return None;
+        }
         let next = learners.iter().copied().find(|id| *id > self.promoted);
         let id = next.or(learners.first().copied()).filter(reached)?;
         self.promoted = id;

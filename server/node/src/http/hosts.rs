@@ -1,7 +1,6 @@
 //! Which hosts requests without TLS may name: a page of another site, whose name its owner lets lead here, names that.
 
-use crate::http::{Answer, error};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, header};
 
 /// The hosts that are let in; none: all.
 #[derive(Debug, Default)]
@@ -23,14 +22,10 @@ impl Hosts {
         !self.listed.is_empty()
     }
 
-    /// What is answered to a request of another host; none if it is let in.
-    pub(crate) fn refusal(&self, request: &HeaderMap) -> Option<Answer> {
+    /// Whether a request with these headers is let in.
+    pub(crate) fn let_in(&self, request: &HeaderMap) -> bool {
         let named = request.get(header::HOST).map_or(&b""[..], |host| host.as_bytes());
-        if !self.are_few() || self.listed.iter().any(|host| host.as_bytes() == host_of(named)) {
-            return None;
-        }
-        let text = "the host that the request names is not let in; --host-whitelist does that, and https needs none\n";
-        Some(error::plain(StatusCode::MISDIRECTED_REQUEST, text))
+        !self.are_few() || self.listed.iter().any(|host| host.as_bytes() == host_of(named))
     }
 }
 
@@ -70,10 +65,9 @@ mod tests {
             let list: Vec<String> = list.split(',').map(str::to_owned).collect();
             let mut headers = HeaderMap::new();
             headers.insert(header::HOST, HeaderValue::from_str(named).expect("a header"));
-            let refused = Hosts::new(&list).refusal(&headers).is_some();
-            assert_eq!(!refused, let_in, "{list:?} {named}");
+            assert_eq!(Hosts::new(&list).let_in(&headers), let_in, "{list:?} {named}");
         }
         let hosts = Hosts::new(&["a".to_owned()]);
-        assert!(hosts.refusal(&HeaderMap::new()).is_some());
+        assert!(!hosts.let_in(&HeaderMap::new()));
     }
 }

@@ -7,11 +7,9 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The versions of the protocol that this program speaks. Two members agree on the highest that both speak.
+/// The versions of the protocol that this program speaks. Two members agree on the highest that both speak. It tells also which
+/// commands a member knows: those up to this [`berth_store::Kind::level`].
 pub(crate) const VERSIONS: (u16, u16) = (1, 2);
-
-/// Members that speak this version understand transactions in the log. Others end at one.
-pub(crate) const TRANSACTIONS: u16 = 2;
 
 /// Names the protocol in a hello, so that a stranger's bytes are not taken for one.
 const PROTOCOL: &str = "berth-peer";
@@ -243,6 +241,9 @@ pub(crate) struct Hello {
     pub(crate) birth: u64,
     pub(crate) stream: Stream,
     pub(crate) about: MemberAttributes,
+    /// The caller's cluster has a leader, so a majority of it lives. Members of early versions do not say it.
+    #[serde(default)]
+    pub(crate) led: bool,
 }
 
 impl Hello {

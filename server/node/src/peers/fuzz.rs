@@ -76,6 +76,7 @@ fn examples() -> Vec<Vec<u8>> {
         birth: 5,
         stream: Stream::Control,
         about: about.clone(),
+        led: true,
     };
     let accept = Accept {
         version: 1,

@@ -30,6 +30,9 @@ pub(crate) struct ClusterInfo {
     /// Of the forming of the cluster, where that is known.
     pub(crate) token: Option<String>,
     pub(crate) members: Vec<MemberInfo>,
+    /// It has a leader, so a majority of it lives. Members of early versions do not say it.
+    #[serde(default)]
+    pub(crate) led: bool,
 }
 
 /// A member in an answer.

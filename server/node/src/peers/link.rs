@@ -2,6 +2,7 @@
 
 use crate::peers::frame::Stream;
 use crate::peers::locked;
+use crate::peers::room::SharedRoom;
 use crate::peers::stats::Figures;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,6 +17,8 @@ pub(crate) struct Link {
     pub(super) waiting: AtomicUsize,
     /// Something was dropped since the event loop last looked.
     pub(super) lost: AtomicBool,
+    /// What it told of its log.
+    pub(super) room: SharedRoom,
     /// A snapshot is on its way to it.
     pub(super) imaging: AtomicBool,
     /// What the last failure to connect was, so that each is logged once.
@@ -31,6 +34,7 @@ impl Link {
             bulk_up: AtomicBool::new(false),
             waiting: AtomicUsize::new(0),
             lost: AtomicBool::new(false),
+            room: SharedRoom::default(),
             imaging: AtomicBool::new(false),
             trouble: Mutex::default(),
             figures: Mutex::default(),

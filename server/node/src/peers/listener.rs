@@ -4,7 +4,7 @@ use crate::address_limit::{AddressLimit, AddressPermit};
 use crate::listen::BoundListener;
 use crate::peers::frame::{self, Accept, FrameError, Hello, Kind, MemberAttributes, Reason, Refuse, Stream};
 use crate::peers::wire::{self, PeerStream};
-use crate::peers::{Cluster, call, http, inquiry, locked, snapshot};
+use crate::peers::{Cluster, LogRoom, call, http, inquiry, locked, snapshot};
 use crate::tls::{Refused, Tls};
 use berth_replica::{CodecError, Input, Message, MessageType, decode_message};
 use std::collections::BTreeMap;
@@ -91,16 +91,17 @@ pub(crate) fn serve(
     });
     for listener in listeners {
         let (listener, _) = listener.parts();
-        tokio::spawn(accept(listener, Arc::clone(&port), stopped.clone(), life.clone()));
+        tokio::spawn(accept(life.clone(), listener, Arc::clone(&port), stopped.clone()));
     }
     PeerServing { stop, alive }
 }
 
+/// `life` goes last: the address is free when it has gone.
 async fn accept(
+    life: mpsc::Sender<()>,
     listener: TcpListener,
     port: Arc<Port>,
     mut stopped: watch::Receiver<bool>,
-    life: mpsc::Sender<()>,
 ) {
     loop {
         let accepted = tokio::select! {
@@ -279,6 +280,9 @@ async fn receive(
             if cluster.may_go(from) {
                 // It calls again, and is told why nobody answers.
                 return Err(CallError::Refused(Reason::Removed));
+            }
+            if let Some(link) = cluster.links().get(&from) {
+                link.room.set(LogRoom::told(&payload));
             }
             pong.clear();
             frame::put(&mut pong, Kind::Pong, &payload);

@@ -3,7 +3,7 @@
 use crate::peers::frame::{self, Accept, FrameError, Kind, Reason, Refuse, Stream, VERSIONS};
 use crate::peers::outbox::{Outgoing, Outlet};
 use crate::peers::wire::{self, PeerStream};
-use crate::peers::{Cluster, Link, locked};
+use crate::peers::{Cluster, Link, locked, room};
 use crate::tls::Refused;
 use berth_replica::{Input, MessageType, encode_message};
 use berth_wire::failure::chain;
@@ -273,7 +273,8 @@ pub(super) async fn feed(
         }
         // Behind what waits, which may be the remainder of a frame.
         if let Some(now) = ping {
-            frame::put(&mut bytes, Kind::Ping, &now.to_be_bytes());
+            let number = cluster.room.get().mark(now);
+            frame::put(&mut bytes, Kind::Ping, &number.to_be_bytes());
         }
         match timeout(WRITE_TIME, wire::send(&mut writer, &bytes)).await {
             Ok(written) => written?,
@@ -319,7 +320,7 @@ async fn read_pongs(
                 let now = micros(origin.elapsed());
                 heard.store(now, Ordering::Relaxed);
                 if let (Stream::Control, Ok(sent)) = (stream, payload.as_slice().try_into()) {
-                    let took = now.saturating_sub(u64::from_be_bytes(sent));
+                    let took = now.saturating_sub(room::time(u64::from_be_bytes(sent)));
                     locked(&link.figures).took(Duration::from_micros(took));
                 }
             }

@@ -45,6 +45,7 @@ fn cluster(dir: &TempDir) -> Arc<Cluster> {
         opened.origin,
         own,
         opened.known_peers,
+        opened.claim_note,
         wake,
         Clock::new(),
         timeouts,
@@ -63,6 +64,7 @@ fn hello(change: impl FnOnce(&mut Hello)) -> Hello {
         birth: 5,
         stream: Stream::Control,
         about: MemberAttributes::of(&member(2, "b", &["http://c2"])),
+        led: false,
     };
     change(&mut hello);
     hello
@@ -89,6 +91,28 @@ fn calls_are_judged_and_a_member_without_its_data_is_not_let_in_again() {
     assert_eq!(opened.origin.founders[2].name, "c");
 }
 
+/// As a member that was restored from a backup, while the others go on without it.
+#[test]
+fn a_living_cluster_that_misses_this_member_is_told_from_a_dead_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = cluster(&dir);
+    let judge = |change: fn(&mut Hello)| cluster.judge(hello(change));
+    assert_eq!(judge(|hello| hello.led = true), Ok(2));
+    assert_eq!(judge(|hello| hello.cluster = 8), Err(Reason::Cluster));
+    assert!(!cluster.is_claimed());
+    assert_eq!(
+        judge(|hello| (hello.cluster, hello.led) = (8, true)),
+        Err(Reason::Cluster)
+    );
+    assert!(cluster.is_claimed() && !cluster.serves_clients());
+    // It has a majority of its own: whoever calls has the wrong URL.
+    cluster.led(true);
+    assert!(cluster.serves_clients());
+    judge(|hello| (hello.cluster, hello.led) = (8, true)).expect_err("another cluster");
+    assert!(cluster.serves_clients());
+    assert!(cluster.hello(2, Stream::Bulk).led);
+}
+
 #[test]
 fn what_members_say_about_themselves_is_to_be_published() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -111,6 +135,41 @@ fn what_members_say_about_themselves_is_to_be_published() {
     }
     assert_eq!(cluster.unpublished(), None);
     assert_eq!(names(&cluster), [known("a", 1), known("b", 1), known("c", 0)]);
+}
+
+#[test]
+fn members_that_may_move_are_called_where_they_say() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let before = member(2, "b", &["http://c2"]);
+    for moves in [false, true] {
+        let cluster = Arc::into_inner(cluster(&dir))
+            .expect("nobody else has it")
+            .with_moves(moves);
+        let mut roster = Roster::founding(&[1, 2, 3]);
+        roster
+            .members
+            .insert(1, cluster.unpublished().expect("not published"));
+        roster.members.insert(2, before.clone());
+        cluster.roster.store(Arc::new(roster.clone()));
+        let moved = ["http://127.0.0.1:22".to_owned()];
+        let said = hello(|hello| hello.about.peer_urls = moved.to_vec());
+        cluster.judge(said).expect("let in");
+        let both = [moved[0].clone(), before.peer_urls[0].clone()];
+        let wanted = if moves { &both[..] } else { &before.peer_urls };
+        assert_eq!(cluster.peer_urls(2), wanted);
+        assert_eq!(
+            cluster.unpublished().is_some_and(|next| next.peer_urls == moved),
+            moves
+        );
+        // An address that another member had waits until that one has said where it is.
+        let other = Member {
+            peer_urls: moved.to_vec(),
+            ..member(3, "c", &[])
+        };
+        roster.members.insert(3, other);
+        cluster.roster.store(Arc::new(roster));
+        assert_eq!(cluster.unpublished(), None);
+    }
 }
 
 #[test]
@@ -204,11 +263,17 @@ fn messages_to_a_slow_member_come_whole_and_in_order() {
 }
 
 #[test]
-fn transactions_wait_until_all_members_are_known_to_understand_them() {
+fn commands_wait_until_all_members_are_known_to_understand_them() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
-    let missing = || cluster.without_transactions();
+    let missing = || cluster.without_level(2, 1);
     assert_eq!(missing().as_deref(), Some("b"), "nobody was met yet");
+    assert_eq!(cluster.without_level(2, 2), None, "the log proves it");
+    assert_eq!(
+        cluster.without_level(3, 2).as_deref(),
+        Some("b"),
+        "not of a later level"
+    );
     cluster.judge(hello(|_| ())).expect("let in");
     assert_eq!(missing().as_deref(), Some("c"));
     let third = |highest| hello(|hello| (hello.from, hello.birth, hello.versions) = (3, 9, (1, highest)));
@@ -221,6 +286,12 @@ fn transactions_wait_until_all_members_are_known_to_understand_them() {
         missing().as_deref(),
         Some("c"),
         "it went back to the early version"
+    );
+    let proved = cluster.without_level(2, 2);
+    assert_eq!(
+        proved.as_deref(),
+        Some("c"),
+        "what it says counts more than the log"
     );
 }
 

@@ -124,6 +124,9 @@ impl Gateway {
             }
             match self.members.upstream.send(url, request).await {
                 Ok(answer) => {
+                    if !self.members.takes_answer(url, answer.headers()).await {
+                        continue;
+                    }
                     let (mut head, body) = answer.into_parts();
                     pass_on(&mut head.headers);
                     return Response::from_parts(head, body.boxed());

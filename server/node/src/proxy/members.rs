@@ -8,9 +8,10 @@ use crate::proxy::ProxyConfig;
 use crate::proxy::upstream::Upstream;
 use crate::random::random;
 use crate::tls::{CallTls, ClientTls, NamedFile, Port, Setting, Tls};
+use crate::v2::X_ETCD_CLUSTER_ID;
 use berth_wire::etcd::{Member, MembersBody};
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -49,6 +50,8 @@ struct Endpoint {
 #[derive(Debug)]
 pub(super) struct Members {
     endpoints: Mutex<Vec<Endpoint>>,
+    /// The id of their cluster, as answers name it.
+    cluster: Mutex<Option<HeaderValue>>,
     /// Where other members reach them, for when no endpoint answers.
     peer_urls: Mutex<Vec<String>>,
     pub(super) upstream: Arc<Upstream>,
@@ -82,6 +85,7 @@ impl Members {
         };
         let members = Members {
             endpoints: Mutex::default(),
+            cluster: Mutex::default(),
             peer_urls: Mutex::new(peer_urls),
             upstream: Arc::new(upstream),
             peers: Arc::new(Upstream::new(dial, write, read, ClientTls::open(asking)?)),
@@ -161,12 +165,48 @@ impl Members {
         *endpoints = fresh;
     }
 
-    /// Asks one after the other for the list of members. None if nobody told of use; else whether it was all.
+    /// Whether an answer comes from the cluster that the gateway serves, as far as it tells.
+    fn is_of_cluster(&self, headers: &HeaderMap) -> bool {
+        let known = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        let told = headers.get(X_ETCD_CLUSTER_ID);
+        known.is_none() || told.is_none() || *known == told.cloned()
+    }
+
+    /// Whether an answer may be given to a client. A member that was restored from a backup is one of another cluster: what it
+    /// answers is old, and what is written there is lost. It counts as failed, unless it is what is left.
+    pub(super) async fn takes_answer(&self, url: &str, headers: &HeaderMap) -> bool {
+        if self.is_of_cluster(headers) {
+            return true;
+        }
+        self.refresh().await;
+        let takes = self.is_of_cluster(headers);
+        if !takes {
+            tracing::warn!(
+                member = url,
+                "a member belongs to another cluster: nothing is asked of it"
+            );
+            self.failed(url);
+        }
+        takes
+    }
+
+    /// Asks one after the other for the list of members. None if nobody told of use; else whether it was all. Members of another
+    /// cluster count when nobody else answers.
     async fn refresh(&self) -> Option<bool> {
+        let mut other = None;
         for url in self.urls() {
-            if let Ok(Some(members)) = timeout(ASK_TIME, list(&self.upstream, &url, "/v2/members")).await {
-                return self.learn(members);
+            let Ok(Some((headers, members))) =
+                timeout(ASK_TIME, list(&self.upstream, &url, "/v2/members")).await
+            else {
+                continue;
+            };
+            if self.is_of_cluster(&headers) {
+                return self.learn_from(&headers, members);
             }
+            other.get_or_insert((headers, members));
+        }
+        if let Some((headers, members)) = other {
+            return self.learn_from(&headers, members);
         }
         let peer_urls = self
             .peer_urls
@@ -184,11 +224,17 @@ impl Members {
                 return self.learn(members.collect());
             }
             // A member of etcd itself tells on its port for members, by HTTP.
-            if let Ok(Some(members)) = timeout(ASK_TIME, list(&self.peers, &url, "/members")).await {
+            if let Ok(Some((_, members))) = timeout(ASK_TIME, list(&self.peers, &url, "/members")).await {
                 return self.learn(members);
             }
         }
         None
+    }
+
+    fn learn_from(&self, headers: &HeaderMap, members: Vec<Member>) -> Option<bool> {
+        let cluster = headers.get(X_ETCD_CLUSTER_ID).cloned();
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster;
+        self.learn(members)
     }
 
     /// Takes what a member told, and says whether all were in it. Who has told no URL yet cannot be reached.
@@ -268,8 +314,8 @@ async fn found(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>), NodeE
     Ok((endpoints, peer_urls))
 }
 
-/// The list as a member has it. The port for clients gives a document with it, that for members the list itself.
-async fn list(upstream: &Arc<Upstream>, url: &str, path: &str) -> Option<Vec<Member>> {
+/// The list as a member has it, behind the headers of its answer. The port for clients gives a document with it, that for members the list itself.
+async fn list(upstream: &Arc<Upstream>, url: &str, path: &str) -> Option<(HeaderMap, Vec<Member>)> {
     let (_, place) = wire::place(url)?;
     let request = Request::builder()
         .uri(path)
@@ -290,13 +336,12 @@ async fn list(upstream: &Arc<Upstream>, url: &str, path: &str) -> Option<Vec<Mem
     if answer.status() != StatusCode::OK {
         return None;
     }
-    let body = Limited::new(answer.into_body(), MAX_LIST_BYTES)
-        .collect()
-        .await
-        .ok()?;
+    let (head, body) = answer.into_parts();
+    let body = Limited::new(body, MAX_LIST_BYTES).collect().await.ok()?;
     let body = body.to_bytes();
     let document = serde_json::from_slice(&body).map(|MembersBody { members }| members);
-    document.or_else(|_| serde_json::from_slice(&body)).ok()
+    let members = document.or_else(|_| serde_json::from_slice(&body)).ok()?;
+    Some((head.headers, members))
 }
 
 /// Looks at the list again and again, more often until it was seen once.

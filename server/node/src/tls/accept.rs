@@ -189,6 +189,7 @@ impl Tls {
         socket: TcpStream,
         host: &str,
     ) -> Result<TlsStream<TcpStream>, Refused> {
+        let host = self.settings.name_of_members.as_deref().unwrap_or(host);
         let plain = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(plain.to_owned()).map_err(|_| Refused::Name(host.to_owned()))?;
         let config = self.configs().await.client.clone();

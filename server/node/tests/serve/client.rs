@@ -1,6 +1,6 @@
 //! A node in a scratch directory, and an HTTP/1.1 client with nothing between the test and the wire.
 
-use berth_node::{ClientLimits, Node, NodeConfig, NodeError};
+use berth_node::{Node, NodeConfig, NodeError};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -20,26 +20,8 @@ pub(crate) struct Server {
 
 pub(crate) fn config(data_dir: &Path) -> NodeConfig {
     NodeConfig {
-        name: "test".to_owned(),
-        data_dir: data_dir.to_owned(),
         client_listen: vec!["127.0.0.1:0".parse().unwrap()],
-        peer_listen: Vec::new(),
-        advertise_client_urls: Vec::new(),
-        advertise_peer_urls: Vec::new(),
-        initial_cluster: None,
-        discovery: None,
-        discovery_srv: None,
-        discovery_proxy: None,
-        force_new_cluster: false,
-        snapshot_count: 10_000,
-        heartbeat: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
-        cors: Vec::new(),
-        host_whitelist: Vec::new(),
-        metrics_listen: Vec::new(),
-        clients: ClientLimits::default(),
-        tls: berth_node::NodeTls::default(),
-        set_log_level: None,
+        ..NodeConfig::new("test", data_dir)
     }
 }
 
@@ -203,6 +185,17 @@ impl Client {
 
     pub(crate) fn event(&mut self) -> Option<serde_json::Value> {
         self.chunk().map(|line| serde_json::from_str(&line).unwrap())
+    }
+
+    /// All whole events until the end of the connection, which may be cut.
+    pub(crate) fn rest(&mut self) -> Vec<serde_json::Value> {
+        let mut bytes = Vec::new();
+        drop(self.reader.read_to_end(&mut bytes));
+        let lines = bytes.split(|byte| *byte == b'\n');
+        lines
+            .filter_map(|line| serde_json::from_slice(line).ok())
+            .filter(serde_json::Value::is_object)
+            .collect()
     }
 
     /// Whether the server closes the connection within a time.

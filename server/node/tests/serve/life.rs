@@ -48,17 +48,19 @@ fn a_directory_in_use_and_a_port_in_use_are_named() {
     let runtime = runtime();
     let second = runtime.block_on(Node::start(config(server.dir.path())));
     match second {
-        Err(NodeError::Disk(DiskError::InUse { path })) => assert_eq!(path, server.dir.path()),
+        Err(NodeError::Disk(DiskError::InUse { path, .. })) => assert_eq!(path, server.dir.path()),
         other => panic!("{other:?}"),
     }
     let other = tempfile::tempdir().unwrap();
     let mut config = config(other.path());
     config.client_listen = vec![server.address()];
     let error = runtime.block_on(Node::start(config)).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        format!("cannot listen on {}", server.address())
+    let own = format!(
+        "--listen-client {}: process {} (",
+        server.address(),
+        std::process::id()
     );
+    assert!(error.to_string().starts_with(&own), "{error}");
     assert_eq!(
         other.path().read_dir().unwrap().count(),
         0,

@@ -43,6 +43,57 @@ fn a_form_may_have_a_megabyte_and_a_half() {
 }
 
 #[test]
+fn whoever_sends_far_too_much_reads_why() {
+    let server = Server::start();
+    let mut client = server.client();
+    let megabytes = 64;
+    client.send(
+        format!(
+            "PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+             Content-Length: {}\r\n\r\n",
+            megabytes << 20
+        )
+        .as_bytes(),
+    );
+    // Many clients read the answer only when they have sent all.
+    let piece = vec![b'x'; 1 << 20];
+    for _ in 0..megabytes {
+        client.send(&piece);
+    }
+    assert_eq!(client.answer(false).status, 413);
+    assert_eq!(
+        client.ask("GET", "/v2/keys", "").status,
+        200,
+        "the connection goes on"
+    );
+}
+
+#[test]
+fn listings_of_all_lengths_are_whole() {
+    let server = Server::start();
+    let mut client = server.client();
+    for number in 0..258 {
+        let key = format!("/v2/keys/d/{number:03}");
+        assert_eq!(client.ask("PUT", &key, "value=x").status, 201);
+        if number >= 254 {
+            let listed = client.ask("GET", "/v2/keys/d?recursive=true", "").json();
+            let nodes = listed["node"]["nodes"].as_array().unwrap();
+            assert_eq!(nodes.len(), number + 1);
+            assert_eq!(nodes[number]["key"], format!("/d/{number:03}"));
+        }
+    }
+    // One that is sent in pieces, and what was asked behind it.
+    let value = format!("value={}", "x".repeat(300_000));
+    assert_eq!(client.ask("PUT", "/v2/keys/d/long", &value).status, 201);
+    let ask = "GET /v2/keys/d HTTP/1.1\r\nHost: t\r\n\r\n";
+    client.send(ask.repeat(2).as_bytes());
+    for _ in 0..2 {
+        let listed = client.answer(false).json();
+        assert_eq!(listed["node"]["nodes"].as_array().unwrap().len(), 259);
+    }
+}
+
+#[test]
 fn a_target_may_have_eight_kilobytes() {
     let server = Server::start();
     let target = |bytes: usize| {

@@ -121,14 +121,14 @@ fn a_stream_that_nobody_reads_is_ended() {
     stream.head();
     let form = format!("value={}", "x".repeat(1 << 18));
     let mut client = server.client();
-    // The sockets take a few of these, the buffer 128; the watch must be gone soon after.
-    let ended = (0..200).any(|_| {
+    // Each event takes half a megabyte. The store keeps 128 MiB for slow readers; the watch must be gone soon after.
+    let ended = (0..400).any(|_| {
         client.ask("PUT", "/v2/keys/big", &form);
         client.ask("GET", "/v2/stats/store", "").json()["watchers"] == 0
     });
     assert!(ended, "the watch is still open");
     let mut last = 0;
-    while let Some(event) = stream.event() {
+    for event in stream.rest() {
         let index = event["node"]["modifiedIndex"].as_u64().unwrap();
         assert!(last == 0 || index == last + 1, "{index} follows {last}");
         last = index;

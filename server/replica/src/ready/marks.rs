@@ -26,5 +26,6 @@ pub(crate) fn mark_of(snapshot: &Snapshot) -> Option<SnapshotMark> {
         term: meta.term,
         voters: roster.voters.iter().copied().collect(),
         roster,
+        level: u16::try_from(meta.level).unwrap_or_default(),
     })
 }

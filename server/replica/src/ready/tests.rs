@@ -33,6 +33,7 @@ fn installing() -> (Consensus, u64) {
         conf_state,
         index: 9,
         term: 3,
+        level: 2,
     });
     let mut message = Message {
         from: 1,

@@ -97,6 +97,11 @@ impl<F: Files> Journal<F> {
         }
     }
 
+    /// Whether the present segment has place for half of what fits into one.
+    pub fn is_half_free(&self) -> bool {
+        self.current.offset <= self.segment_bytes / 2
+    }
+
     /// Where its segments stand.
     pub fn dir(&self) -> &Path {
         &self.dir

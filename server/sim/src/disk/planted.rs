@@ -4,7 +4,7 @@ use crate::disk::Disk;
 use crate::model::Model;
 use crate::plant::PlantedBug;
 use berth_replica::wal::{self, Files as _};
-use berth_replica::{Persist, Recovered};
+use berth_replica::{Persist, Recovered, SnapshotMark};
 use std::path::PathBuf;
 
 impl Disk {
@@ -62,10 +62,10 @@ impl Disk {
         }
     }
 
-    /// The snapshot tells no membership.
-    pub(crate) fn lose_roster(&mut self) {
-        self.snapshot_files.lose_roster();
-        self.model.lose_roster();
+    /// Something that stands beside the state in all snapshots is another.
+    pub(crate) fn change_marks(&mut self, change: fn(&mut SnapshotMark)) {
+        self.snapshot_files.marks().for_each(change);
+        self.model.marks().for_each(change);
     }
 
     /// Everything is gone, and with it the knowledge that it was there.

@@ -33,8 +33,12 @@ impl Actions {
         let (inputs, container) = (self.shared.inputs.clone(), Arc::clone(container));
         self.shared.runtime.spawn(async move {
             let id = &container.id;
-            let is_out = |one: &Registration| one.container_id == *id && one.state == InstanceState::Draining;
-            let told = confirmed.wait_for(|list| list.as_ref().is_none_or(|list| list.iter().any(is_out)));
+            let is_out =
+                |one: &Arc<Registration>| one.container_id == *id && one.state == InstanceState::Draining;
+            let told = confirmed.wait_for(|told| {
+                told.as_ref()
+                    .is_none_or(|told| told.registrations.iter().any(is_out))
+            });
             if timeout(LONGEST_CONFIRMATION, told).await.is_err() {
                 tracing::warn!(container = id, "stopping before its keys are known to be gone");
             }

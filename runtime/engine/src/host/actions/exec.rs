@@ -5,7 +5,8 @@ use std::sync::Arc;
 use berth_exec::Root;
 use berth_plan::{ExecPlacement, ExecSpec};
 
-use super::launch::{host_failure, launch_failure, plan_failure};
+use super::interpreter::exec_failure;
+use super::launch::{host_failure, plan_failure};
 use super::{Actions, report};
 use crate::model::container::Container;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
@@ -42,8 +43,9 @@ impl Actions {
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
         // If the number is somebody else's by now, the keeper does not know the container any more either.
-        let root = Root::of_process(u32::try_from(container.run.pid).unwrap_or_default());
-        let accounts = root.and_then(|root| root.account_files()).map_err(host_failure)?;
+        let root =
+            Root::of_process(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
+        let accounts = root.account_files().map_err(host_failure)?;
         let placement = ExecPlacement {
             passwd: accounts.passwd,
             group: accounts.group,
@@ -51,7 +53,9 @@ impl Actions {
         };
         let plan = berth_plan::plan_exec(&container.spec, &shared.facts_now(), spec, &placement);
         let plan = plan.map_err(plan_failure)?;
-        let started = shared.launcher.add(&plan).map_err(launch_failure)?;
+        let folder = spec.working_dir.as_ref().unwrap_or(&container.spec.working_dir);
+        let started = shared.launcher.add(&plan);
+        let started = started.map_err(|error| exec_failure(error, &plan, folder, &root))?;
         Ok(i64::from(started.pid))
     }
 

@@ -4,20 +4,23 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use berth_exec::{AccountFiles, ExecError, LaunchError, NewNetwork, Root, Users};
+use berth_dns::{resolv_conf, resolv_conf_with};
+use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, NewNetwork, Root, Users};
 use berth_images::{ContainerLayers, Ids, ImageError};
 use berth_plan::{Network, Placement, Plan, PlanError, Protocol, PublishedPort};
 use berth_wire::failure::chain;
 
 use super::Actions;
 use super::ports::PortChoice;
-use crate::host::dns::{resolv_conf, resolv_conf_with};
 use crate::host::logs::LogTarget;
 use crate::model::build::STEP_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, NetworkState, PublishedAt};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
-use crate::model::inputs::{Input, Launched};
+use crate::model::inputs::{Input, Launched, Recorded};
+
+/// The host's names and addresses.
+const HOSTS: &str = "/etc/hosts";
 
 /// All addresses of the host.
 const EVERYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -30,7 +33,10 @@ impl Actions {
         self.shared.runtime.spawn_blocking(move || {
             let shared = &actions.shared;
             let alone = shared.runtime.block_on(shared.views.alone(&container.id));
-            let result = actions.launch_blocking(&container);
+            let (result, recorded) = match actions.launch_blocking(&container) {
+                Ok((launched, recorded)) => (Ok(launched), Some(recorded)),
+                Err(failure) => (Err(failure), None),
+            };
             if result.is_err() {
                 shared.volumes.let_go(&container.id);
             }
@@ -39,11 +45,16 @@ impl Actions {
                 result,
             };
             actions.report_blocking(input);
+            if let Some((container, networks)) = recorded
+                && let Err(error) = shared.directories.keep_copy(&container, &networks)
+            {
+                tracing::debug!(container = container.id, %error, "there is no copy of its record");
+            }
             drop(alone);
         });
     }
 
-    fn launch_blocking(&self, container: &Container) -> Result<Launched, LaunchFailure> {
+    fn launch_blocking(&self, container: &Container) -> Result<(Launched, Recorded), LaunchFailure> {
         let shared = &self.shared;
         let _under_way = shared.starts.begin();
         let directory = self.directory(&container.id);
@@ -62,20 +73,20 @@ impl Actions {
         let held = (!is_volatile(container)).then(|| root.try_clone());
         let held = held.transpose().map_err(host_failure)?;
         let accounts = root.account_files().map_err(host_failure)?;
-        let mut choice = shared.ports.begin();
+        let mut choice = self.begin_choice();
         let ports = choose_ports(container, shared.facts.ipv6, &mut choice)?;
         self.prepare_mounts(container, &root)?;
         let placement = self.placement(container, directory, accounts, &ports)?;
         let facts = shared.facts_now();
         let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(plan_failure)?;
-        self.record(&container.id, &plan, ports.clone())?;
+        let recorded = self.record(&container.id, &plan, ports.clone())?;
         // Before it runs: it may end in the same moment.
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
         }
         let started = shared.launcher.start(&plan, root, network).map_err(|error| {
             shared.roots.close(&container.id);
-            launch_failure(error)
+            self.start_failure(error, container, &plan)
         })?;
         // Its ports are reserved by now.
         drop(choice);
@@ -83,12 +94,23 @@ impl Actions {
             self.serve_names(&container.id);
         }
         let services = shared.launcher.take_services(&container.id);
-        shared.service_links.serve(&container.id, services);
+        shared
+            .service_links
+            .serve(&container.id, services, shared.relays.places());
         self.relay(container, &ports);
-        Ok(Launched {
+        let launched = Launched {
             pid: i64::from(started.pid),
             started_at: clock::nanos(started.started_at),
-        })
+        };
+        Ok((launched, recorded))
+    }
+
+    /// Begins to choose host ports. None that is in a long row is free, though a socket could have it.
+    pub(super) fn begin_choice(&self) -> PortChoice {
+        let shared = Arc::clone(&self.shared);
+        let is_taken =
+            move |protocol: &str, address, port| shared.launcher.is_in_row(protocol, address, port);
+        self.shared.ports.begin(is_taken)
     }
 
     /// Begins with what takes the longest and waits for nothing else: the network, if the container gets one of its own.
@@ -106,18 +128,82 @@ impl Actions {
         container: &Container,
         layers: ContainerLayers,
     ) -> Result<Root, ExecError> {
+        self.mount_layers_as(container, layers, is_volatile(container))
+    }
+
+    fn mount_layers_as(
+        &self,
+        container: &Container,
+        layers: ContainerLayers,
+        volatile: bool,
+    ) -> Result<Root, ExecError> {
         self.shared.roots.close(&container.id);
+        if container.run.started_at == 0 {
+            berth_exec::forget_volatile(&layers.work)?;
+        }
         let layers = berth_exec::RootLayers {
             lower: layers.lower,
             upper: layers.upper,
             work: layers.work,
-            volatile: is_volatile(container),
+            volatile,
             label: berth_plan::mount_label(&container.spec, &self.shared.facts).map(ToOwned::to_owned),
         };
         match self.users_of(container) {
             Some(users) => Root::mount_for(&layers, users),
             None => Root::mount(&layers),
         }
+    }
+
+    /// The root of a container that does not run.
+    pub(crate) fn mount_root(&self, container: &Container) -> Result<Root, Failure> {
+        let directory = self.directory(&container.id);
+        let layers = self
+            .shared
+            .images
+            .container_layers(&container.image_id, &directory)?;
+        Ok(self.mount_layers(container, layers)?)
+    }
+
+    /// Makes the directory that a new container begins in, so that files can be put there before it runs. The disk need not have
+    /// it: a start makes it, too.
+    ///
+    /// # Errors
+    /// [`Failure::Launch`] when something else is in its place.
+    pub(crate) async fn make_working_dir(&self, container: Arc<Container>) -> Result<(), Failure> {
+        let path = &container.spec.working_dir;
+        let is_mounted = container
+            .spec
+            .mounts
+            .iter()
+            .any(|mount| path.starts_with(&mount.target));
+        if is_mounted {
+            return Ok(());
+        }
+        let alone = self.shared.views.alone(&container.id).await;
+        let actions = self.clone();
+        let made = self.blocking(move || {
+            let directory = actions.directory(&container.id);
+            let images = &actions.shared.images;
+            let layers = images.container_layers(&container.image_id, &directory)?;
+            let root = actions.mount_layers_as(&container, layers, true)?;
+            let path = &container.spec.working_dir;
+            match root.look(path, true)? {
+                None => {
+                    let users = actions.users_of(&container);
+                    let owner = users.map_or((0, 0), |users| users.map().root());
+                    root.make_directory(path, owner)?;
+                    Ok(())
+                }
+                Some(found) if found.kind() == FileType::Directory => Ok(()),
+                Some(_) => {
+                    let reason = LaunchError::NoDirectory(path.clone());
+                    Err(Failure::Launch(launch_failure(reason)))
+                }
+            }
+        });
+        let made = made.await?;
+        drop(alone);
+        made
     }
 
     /// The users of a container that has its own.
@@ -138,7 +224,7 @@ impl Actions {
     }
 
     /// Has the plan's part on the host recorded, which is what may have to be undone, and waits for it.
-    fn record(&self, id: &str, plan: &Plan, ports: Vec<PublishedAt>) -> Result<(), LaunchFailure> {
+    fn record(&self, id: &str, plan: &Plan, ports: Vec<PublishedAt>) -> Result<Recorded, LaunchFailure> {
         let stopping = || LaunchFailure {
             message: "the engine is shutting down".to_owned(),
             kind: LaunchFailureKind::Host,
@@ -193,6 +279,10 @@ impl Actions {
                 Some(server) if on_own_bridge => resolv_conf_with(server),
                 Some(_) | None => resolv_conf(container.spec.network == Network::Host),
             },
+            hosts: match container.spec.network {
+                Network::Host => std::fs::read_to_string(HOSTS).unwrap_or_default(),
+                Network::Bridge | Network::None | Network::Joined => String::new(),
+            },
             cgroup_parent: self.shared.cgroup_parent.clone(),
             ports: published(ports),
             devices,
@@ -228,8 +318,16 @@ pub(super) fn choose_ports(
     if !leads {
         return Ok(Vec::new());
     }
+    let bound = first.and_then(|address| address.host_ip).map(IpAddr::V4);
+    let has_six = first
+        .and_then(|address| address.endpoint.as_ref())
+        .is_some_and(|endpoint| endpoint.ipv6.is_some());
+    let wanted = &container.spec.published;
     let mut ports: Vec<PublishedAt> = Vec::new();
-    for port in &container.spec.published {
+    for (place, port) in wanted.iter().enumerate() {
+        let Some(host_ip) = host_address(wanted, place, bound, has_six)? else {
+            continue;
+        };
         let protocol = port.protocol.to_string();
         // A port of all addresses is the same one in both families, and one of IPv4 alone where there is no other.
         let twin = ports.last().filter(|before| {
@@ -246,7 +344,7 @@ pub(super) fn choose_ports(
             _ if !chosen => port.host_port,
             Some(twin) => twin.host_port,
             None => choice
-                .free_port(&protocol, port.host_ip, port.host_port..=port.last_port)
+                .free_port(&protocol, host_ip, port.host_port..=port.last_port)
                 .map_err(|error| LaunchFailure {
                     message: format!("no free port for {}/{protocol}: {error}", port.container_port),
                     kind: LaunchFailureKind::Host,
@@ -255,11 +353,44 @@ pub(super) fn choose_ports(
         ports.push(PublishedAt {
             container_port: port.container_port,
             protocol,
-            host_ip: port.host_ip,
+            host_ip,
             host_port,
+            more: port.more,
         });
     }
     Ok(ports)
+}
+
+/// Where the port at this place of the list is published; none for one of IPv6 that is left out. `bound` is what the network says for
+/// ports of which nobody has said where, `has_six` whether the container has an IPv6 address.
+fn host_address(
+    wanted: &[PublishedPort],
+    place: usize,
+    bound: Option<IpAddr>,
+    has_six: bool,
+) -> Result<Option<IpAddr>, LaunchFailure> {
+    let port = &wanted[place];
+    let before = place.checked_sub(1).map(|before| &wanted[before]);
+    let leads_nowhere = port.more > 0 && port.host_ip.is_ipv6() && !has_six;
+    if before.is_some_and(|before| is_pair(before, port)) && (bound.is_some() || leads_nowhere) {
+        return Ok(None);
+    }
+    if leads_nowhere {
+        let message = format!(
+            "more than 4096 ports of [{}] lead only to a container with an IPv6 address",
+            port.host_ip
+        );
+        let kind = LaunchFailureKind::BadRequest;
+        return Err(LaunchFailure { message, kind });
+    }
+    let is_everywhere = wanted.get(place + 1).is_some_and(|next| is_pair(port, next));
+    Ok(Some(bound.filter(|_| is_everywhere).unwrap_or(port.host_ip)))
+}
+
+/// Whether these are one port of all addresses, in both families.
+fn is_pair(one: &PublishedPort, other: &PublishedPort) -> bool {
+    let port = |port: &PublishedPort| (port.container_port, port.protocol, port.host_port, port.last_port);
+    one.host_ip == EVERYWHERE && other.host_ip == EVERYWHERE6 && port(one) == port(other)
 }
 
 /// The ports as a plan has them.
@@ -274,6 +405,7 @@ pub(crate) fn published(ports: &[PublishedAt]) -> Vec<PublishedPort> {
         host_ip: port.host_ip,
         host_port: port.host_port,
         last_port: 0,
+        more: port.more,
     };
     ports.iter().map(one).collect()
 }

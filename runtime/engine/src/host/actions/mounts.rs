@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_exec::Root;
-use berth_plan::{MountSource, UserMount};
+use berth_plan::{MountSource, Propagation, UserMount};
 
 use super::Actions;
 use super::launch::host_failure;
@@ -67,7 +67,12 @@ impl Actions {
                         let owner = self.users_of(container).map(|users| users.map().root());
                         make_missing(path, owner).map_err(|error| failed(mount, &error))?;
                     }
-                    berth_exec::check_propagation(path, *propagation).map_err(host_failure)?;
+                    // Nobody has asked for it near the engine's data, where it does no harm if nothing travels.
+                    let data = &self.shared.facts.data_dir;
+                    let is_usual = data.starts_with(path) || path.starts_with(data);
+                    if !is_usual || *propagation != Propagation::Slave {
+                        berth_exec::check_propagation(path, *propagation).map_err(host_failure)?;
+                    }
                 }
                 MountSource::Volume(volume) => {
                     // Somebody may have removed what a stopped container does not hold.

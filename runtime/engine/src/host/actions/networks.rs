@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
+use berth_dns::{resolv_conf, resolv_conf_with, with_other_servers};
 use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
 use berth_plan::{Endpoint, port_steps};
 
 use super::Actions;
 use super::launch::{choose_ports, published};
-use crate::host::dns::{resolv_conf, resolv_conf_with, with_other_servers};
 use crate::model::container::{Address, Container, NetworkState, PublishedAt};
 use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
@@ -89,7 +89,7 @@ impl Actions {
         let launcher = &self.shared.launcher;
         let pid = process(container)?;
         if let Some(endpoint) = &address.endpoint {
-            launcher.join(pid, endpoint)?;
+            launcher.join(&container.id, pid, endpoint)?;
             let led = match self.still_runs(&container.id) {
                 Ok(()) if endpoint.routed => self.lead_ports(container),
                 Ok(()) => Ok(()),
@@ -163,7 +163,7 @@ impl Actions {
         let Some(endpoint) = &first.endpoint else {
             return Ok(());
         };
-        let mut choice = self.shared.ports.begin();
+        let mut choice = self.begin_choice();
         let ports = choose_ports(container, self.shared.facts.ipv6, &mut choice).map_err(Failure::Launch)?;
         if ports.is_empty() {
             return Ok(());
@@ -251,7 +251,7 @@ impl Actions {
             return;
         }
         let endpoint = neighbour_place(own, address);
-        match berth_exec::open_neighbour(&endpoint) {
+        match self.shared.launcher.open_neighbour(&endpoint) {
             Ok(sockets) => resolvers.serve_neighbours(sockets),
             Err(error) => {
                 tracing::error!(%error, "containers of the default network get no names of services")
@@ -295,9 +295,22 @@ impl Actions {
         let resolvers = &self.shared.resolvers;
         if let Some(IpAddr::V4(address)) = resolvers.neighbour() {
             resolvers.end_neighbour();
-            if let Err(error) = berth_exec::netlink::disconnect(&neighbour_interface(address)) {
+            if let Err(error) = self
+                .shared
+                .launcher
+                .close_neighbour(&neighbour_interface(address))
+            {
                 tracing::error!(%error, "the resolver of the default network is still there");
             }
+        }
+    }
+
+    /// Has a running container plugged in again should somebody take its bridge away.
+    pub(crate) fn keep_places(&self, container: &Container) {
+        let places = container.run.place.iter().flat_map(NetworkState::endpoints);
+        if let Ok(pid) = process(container) {
+            let places = places.cloned().collect();
+            self.shared.launcher.keep_places(&container.id, pid, places);
         }
     }
 
@@ -328,7 +341,10 @@ impl Actions {
         let launcher = &self.shared.launcher;
         let reopened = process(container).and_then(|pid| launcher.reopen_services(pid, ports));
         match reopened.and_then(|sockets| self.still_runs(&container.id).map(|()| sockets)) {
-            Ok(sockets) => self.shared.service_links.serve(&container.id, sockets),
+            Ok(sockets) => {
+                let places = self.shared.relays.places();
+                self.shared.service_links.serve(&container.id, sockets, places);
+            }
             Err(error) => {
                 tracing::error!(container = container.id, %error, "a container does not reach its linked services");
             }

@@ -14,19 +14,23 @@ const TRIES: u32 = 256;
 #[derive(Debug, Default)]
 pub(crate) struct ChosenPorts(Arc<Mutex<BTreeSet<u16>>>);
 
+/// Says whether a port is somebody's though no socket has it, by protocol, address and number.
+type IsTaken = Box<dyn Fn(&str, IpAddr, u16) -> bool>;
+
 /// The ports of one launch. They may be chosen again when it is dropped; by then they are reserved, or not needed.
-#[derive(Debug)]
 pub(super) struct PortChoice {
     all: Arc<Mutex<BTreeSet<u16>>>,
     own: Vec<u16>,
+    is_taken: IsTaken,
 }
 
 impl ChosenPorts {
     /// Begins the choice of a launch.
-    pub(super) fn begin(&self) -> PortChoice {
+    pub(super) fn begin(&self, is_taken: impl Fn(&str, IpAddr, u16) -> bool + 'static) -> PortChoice {
         PortChoice {
             all: Arc::clone(&self.0),
             own: Vec::new(),
+            is_taken: Box::new(is_taken),
         }
     }
 }
@@ -64,6 +68,9 @@ impl PortChoice {
         } else {
             TcpListener::bind(wanted)?.local_addr()?
         };
+        if (self.is_taken)(protocol, address, bound.port()) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
         // A panic elsewhere has left nothing half-done here: every change is one insertion or removal.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         if !all.insert(bound.port()) {
@@ -90,17 +97,14 @@ mod tests {
     #[test]
     fn no_port_is_chosen_twice_at_a_time() {
         let chosen = ChosenPorts::default();
-        let mut choices: Vec<PortChoice> = (0..4).map(|_| chosen.begin()).collect();
+        let mut choices: Vec<PortChoice> = (0..4).map(|_| chosen.begin(|_, _, port| port % 2 == 0)).collect();
         let mut seen = BTreeSet::new();
         for round in 0..200 {
             let choice = &mut choices[round % 4];
-            assert!(
-                seen.insert(
-                    choice
-                        .free_port("tcp", std::net::Ipv4Addr::LOCALHOST.into(), 0..=0)
-                        .unwrap()
-                )
-            );
+            let port = choice
+                .free_port("tcp", std::net::Ipv4Addr::LOCALHOST.into(), 0..=0)
+                .unwrap();
+            assert!(port % 2 == 1 && seen.insert(port));
         }
         drop(choices);
         assert!(chosen.0.lock().unwrap().is_empty());

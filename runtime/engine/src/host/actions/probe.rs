@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::Attach;
+use bytes::BytesMut;
 use futures_util::future::join_all;
-use tokio::io::AsyncReadExt;
-use tokio::net::UnixStream;
 
 use super::reach::{connect, get};
 use super::{Actions, report};
+use crate::host::attached::AttachedOutput;
 use crate::model::clock;
 use crate::model::container::Container;
 use crate::model::error::Failure;
@@ -180,8 +180,8 @@ impl Actions {
             raw: true,
         };
         let exec = &found.exec.id;
-        let mut live = match self.attach(exec, attach).await {
-            Ok(live) => live,
+        let (mut live, _input) = match self.attach(exec, attach).await {
+            Ok(attached) => attached.into_split(),
             Err(failure) => {
                 self.exec_failed(exec).await;
                 return Err(failure);
@@ -197,16 +197,14 @@ impl Actions {
 }
 
 /// Reads to the end, and keeps the beginning.
-async fn keep(live: &mut UnixStream, output: &mut Vec<u8>) -> Result<(), Failure> {
-    let mut piece = [0; MAX_OUTPUT];
-    loop {
-        let count = live.read(&mut piece).await?;
-        if count == 0 {
-            return Ok(());
-        }
+async fn keep(live: &mut AttachedOutput, output: &mut Vec<u8>) -> Result<(), Failure> {
+    let mut piece = BytesMut::new();
+    while live.read(&mut piece).await? > 0 {
         let room = MAX_OUTPUT - output.len();
-        output.extend_from_slice(&piece[..count.min(room)]);
+        output.extend_from_slice(&piece[..piece.len().min(room)]);
+        piece.clear();
     }
+    Ok(())
 }
 
 fn duration(nanos: i64) -> Duration {

@@ -72,18 +72,18 @@ impl Actions {
     /// wants to waits for that news.
     pub(crate) fn hide(&self, container: &Arc<Container>) {
         let (actions, id) = (self.clone(), container.id.clone());
+        let has_run = container.run.started_at != 0;
         self.shared.runtime.spawn_blocking(move || {
             let shared = &actions.shared;
             let alone = shared.runtime.block_on(shared.views.alone(&id));
-            let done = actions.hide_blocking(&id);
+            let done = actions.hide_blocking(&id, has_run);
             actions.report_blocking(Input::Hidden { id, done });
             drop(alone);
         });
     }
 
-    fn hide_blocking(&self, id: &str) -> bool {
-        // Attached clients of a container that never started are told of its end by this.
-        if let Err(error) = self.shared.launcher.forget(id) {
+    fn hide_blocking(&self, id: &str, has_run: bool) -> bool {
+        if let Err(error) = self.shared.launcher.dismiss_clients(id, has_run) {
             tracing::debug!(container = id, %error, "the keeper did not know the container");
         }
         let hidden = self.shared.directories.hide(id);

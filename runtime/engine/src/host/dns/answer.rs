@@ -3,20 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use hickory_resolver::proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use berth_dns::{address_of, fit_answer, response, room};
+use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::{A, AAAA, PTR};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::table::NameTable;
+use super::turns::Turns;
 
 /// Seconds that an answer may be kept: Docker's number. Addresses change.
 const TTL: u32 = 600;
-
-/// The longest datagram to somebody who does not say that more is understood, in bytes.
-const SHORT: usize = 512;
-
-/// The longest datagram at all: a longer answer comes by a stream.
-const LONG: usize = 4096;
 
 /// What becomes of a question.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,7 +26,12 @@ pub(super) enum Outcome {
 }
 
 /// Answers a question of a container. `stream` when the answer may be of any length.
-pub(super) fn answer(table: &NameTable, container: &str, question: &[u8], stream: bool) -> Outcome {
+pub(super) fn answer(
+    (table, turns): (&NameTable, &Turns),
+    container: &str,
+    question: &[u8],
+    stream: bool,
+) -> Outcome {
     let Ok(question) = Message::from_vec(question) else {
         return Outcome::Ignore;
     };
@@ -50,55 +51,25 @@ pub(super) fn answer(table: &NameTable, container: &str, question: &[u8], stream
         return pointer(table, container, &question, query, stream);
     }
     match table.find(container, &query.name.to_utf8()) {
-        Some(found) => reply(&question, ResponseCode::NoError, records(query, &found), stream),
+        Some(found) => {
+            let mut records = records(query, &found);
+            turns.turn(query, &mut records);
+            reply(&question, ResponseCode::NoError, records, stream)
+        }
         None => Outcome::Ask,
     }
 }
 
 /// What an address is called.
 fn pointer(table: &NameTable, container: &str, question: &Message, query: &Query, stream: bool) -> Outcome {
-    let name = query
-        .name
-        .parse_arpa_name()
-        .ok()
-        .filter(|network| network.prefix_len() == network.max_prefix_len())
-        .and_then(|network| table.name_of(container, network.addr()))
-        .and_then(|name| Name::from_ascii(name).ok());
-    match name {
+    let name = address_of(query).and_then(|address| table.name_of(container, address));
+    match name.and_then(|name| Name::from_ascii(name).ok()) {
         Some(name) => {
             let record = Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
             reply(question, ResponseCode::NoError, vec![record], stream)
         }
         None => Outcome::Ask,
     }
-}
-
-/// The answer when those who were asked do not answer.
-pub(super) fn failure(question: &[u8]) -> Option<Vec<u8>> {
-    nothing(question, ResponseCode::ServFail)
-}
-
-/// The answer to somebody who is not to be answered.
-pub(super) fn refusal(question: &[u8]) -> Option<Vec<u8>> {
-    nothing(question, ResponseCode::Refused)
-}
-
-fn nothing(question: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
-    let question = Message::from_vec(question).ok()?;
-    match reply(&question, code, Vec::new(), true) {
-        Outcome::Answer(bytes) => Some(bytes),
-        Outcome::Ask | Outcome::Ignore => None,
-    }
-}
-
-/// Whether an answer from elsewhere belongs to a question.
-pub(super) fn belongs(question: &[u8], answer: &[u8]) -> bool {
-    let (Ok(question), Ok(answer)) = (Message::from_vec(question), Message::from_vec(answer)) else {
-        return false;
-    };
-    answer.metadata.message_type == MessageType::Response
-        && answer.metadata.id == question.metadata.id
-        && answer.queries == question.queries
 }
 
 /// The records of the kind that was asked for: a name that has none of it is known all the same.
@@ -115,60 +86,16 @@ fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
 }
 
 fn reply(question: &Message, code: ResponseCode, records: Vec<Record>, stream: bool) -> Outcome {
-    let mut message = Message::response(question.metadata.id, question.metadata.op_code);
-    message.metadata.recursion_desired = question.metadata.recursion_desired;
-    message.metadata.recursion_available = true;
-    message.metadata.response_code = code;
-    message.add_queries(question.queries.iter().cloned());
+    let mut message = response(question, code);
     message.add_answers(records);
-    if question.edns.is_some() {
-        // Who says what is understood hears the same of us.
-        let mut edns = Edns::new();
-        edns.set_max_payload(u16::try_from(LONG).unwrap_or(u16::MAX));
-        message.edns = Some(edns);
-    }
-    let Ok(bytes) = message.to_vec() else {
-        return Outcome::Ignore;
-    };
-    fit(bytes, room_of(question, stream)).map_or(Outcome::Ignore, Outcome::Answer)
-}
-
-/// How long an answer to a question may be, in bytes.
-pub(super) fn room(question: &[u8], stream: bool) -> usize {
-    Message::from_vec(question).map_or(SHORT, |question| room_of(&question, stream))
-}
-
-fn room_of(question: &Message, stream: bool) -> usize {
-    match &question.edns {
-        _ if stream => usize::MAX,
-        Some(edns) => usize::from(edns.max_payload()).clamp(SHORT, LONG),
-        None => SHORT,
-    }
-}
-
-/// The answer itself if there is room for it; else one that says to ask again by a stream.
-pub(super) fn fit(answer: Vec<u8>, room: usize) -> Option<Vec<u8>> {
-    if answer.len() <= room {
-        return Some(answer);
-    }
-    let mut message = Message::from_vec(&answer).ok()?;
-    message.answers.clear();
-    message.authorities.clear();
-    message.additionals.clear();
-    message.metadata.truncation = true;
-    message.to_vec().ok().filter(|short| short.len() <= room)
-}
-
-/// Whether more of an answer than a datagram has is worth asking for: there is more, and room for it.
-pub(super) fn is_cut(answer: &[u8], room: usize) -> bool {
-    /// The bit of the third byte.
-    const TRUNCATED: u8 = 2;
-    room > SHORT && answer.get(2).is_some_and(|flags| flags & TRUNCATED != 0)
+    fit_answer(message, room(question, stream), stream).map_or(Outcome::Ignore, Outcome::Answer)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::table::View;
+    use hickory_resolver::proto::op::Edns;
+
     use super::*;
 
     fn table() -> NameTable {
@@ -194,10 +121,9 @@ mod tests {
     }
 
     fn check(name: &str, kind: RecordType, stream: bool) -> String {
-        match answer(&table(), "c", &ask(name, kind), stream) {
+        match answer((&table(), &Turns::default()), "c", &ask(name, kind), stream) {
             Outcome::Answer(bytes) => {
                 let message = Message::from_vec(&bytes).expect("an answer");
-                assert!(belongs(&ask(name, kind), &bytes));
                 let data = message.answers.iter().map(|record| record.data.to_string());
                 let data: Vec<String> = data.collect();
                 format!(
@@ -222,7 +148,7 @@ mod tests {
         );
         assert_eq!(check("3.0.0.10.in-addr.arpa.", RecordType::PTR, false), "Ask");
         assert_eq!(check("many.", RecordType::A, true), "false 60 10.0.0.1");
-        assert_eq!(check("many.", RecordType::A, false), "true 0 ");
+        assert_eq!(check("many.", RecordType::A, false), "true 30 10.0.0.1");
     }
 
     #[test]
@@ -235,8 +161,8 @@ mod tests {
                 edns.set_max_payload(payload);
                 edns
             });
-            let question = question.to_vec().expect("bytes");
-            let Outcome::Answer(bytes) = answer(&table(), "c", &question, false) else {
+            let bytes = question.to_vec().expect("bytes");
+            let Outcome::Answer(bytes) = answer((&table(), &Turns::default()), "c", &bytes, false) else {
                 panic!("no answer")
             };
             assert!(bytes.len() <= room(&question, false));
@@ -244,14 +170,14 @@ mod tests {
             assert_eq!(message.edns.is_some(), payload.is_some());
             cases.push((message.metadata.truncation, message.answers.len()));
         }
-        let (cut, whole) = ((true, 0), (false, 60));
-        assert_eq!(cases, [cut, cut, cut, whole, whole]);
+        let whole = (false, 60);
+        assert_eq!(cases, [(true, 30), (true, 29), (true, 47), whole, whole]);
         let mut future = Message::from_vec(&ask("web.", RecordType::A)).expect("a question");
         let mut edns = Edns::new();
         edns.set_version(1);
         future.edns = Some(edns);
         let future = future.to_vec().expect("bytes");
-        let Outcome::Answer(bytes) = answer(&table(), "c", &future, false) else {
+        let Outcome::Answer(bytes) = answer((&table(), &Turns::default()), "c", &future, false) else {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("an answer");
@@ -260,10 +186,28 @@ mod tests {
         assert_eq!(code, u16::from(ResponseCode::BADVERS));
     }
 
+    #[test]
+    fn containers_with_one_name_take_turns() {
+        let (table, turns) = (table(), Turns::default());
+        let first = |name: &str, kind| match answer((&table, &turns), "c", &ask(name, kind), false) {
+            Outcome::Answer(bytes) => {
+                let message = Message::from_vec(&bytes).expect("an answer");
+                message.answers.first().map(|record| record.data.to_string())
+            }
+            Outcome::Ask | Outcome::Ignore => None,
+        };
+        for last in 1..=3 {
+            assert_eq!(first("Many.", RecordType::A), Some(format!("10.0.0.{last}")));
+            // Clients ask for both kinds, and for other names.
+            assert_eq!(first("many.", RecordType::AAAA), None);
+            assert_eq!(first("web.", RecordType::A).as_deref(), Some("10.0.0.2"));
+        }
+    }
+
     /// Whatever a container sends, nothing panics, and what is answered is an answer.
     #[test]
     fn noise_does_no_harm() {
-        let table = table();
+        let (table, turns) = (table(), Turns::default());
         let seeds = [
             ask("web.", RecordType::A),
             ask("2.0.0.10.in-addr.arpa.", RecordType::PTR),
@@ -283,13 +227,7 @@ mod tests {
                     bytes.truncate(random.usize(..16));
                 }
             }
-            if let Outcome::Answer(answer) = answer(&table, "c", &bytes, false) {
-                Message::from_vec(&answer).expect("an answer");
-            }
-            if let Some(short) = fit(bytes.clone(), 12) {
-                assert!(short.len() <= 12);
-            }
-            if let Some(answer) = failure(&bytes) {
+            if let Outcome::Answer(answer) = answer((&table, &turns), "c", &bytes, false) {
                 Message::from_vec(&answer).expect("an answer");
             }
         }

@@ -6,23 +6,25 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_dns::{
+    HostServers, ServiceAnswer, ServiceNames, fit_foreign, read_message, refuse, without_name, write_message,
+};
 use berth_exec::NameSockets;
+use hickory_resolver::proto::op::ResponseCode;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{Outcome, answer, failure, fit, refusal, room};
-use super::forward;
-use super::host_names::HostServers;
+use super::answer::{Outcome, answer};
 use super::table::NameTable;
-use crate::model::service_names::ServiceNames;
+use super::turns::Turns;
 
 /// Questions of one container that are being answered; further ones are dropped, and asked again by whoever asks.
-const AT_ONCE: usize = 256;
+const AT_ONCE: usize = 1024;
 
 /// Streams of one container; further ones wait to be accepted, or are closed where several containers ask.
-const STREAMS: usize = 16;
+const STREAMS: usize = 64;
 
 /// Streams of all containers that ask at one place; further ones wait to be accepted.
 const STREAMS_OF_ALL: usize = 1024;
@@ -35,6 +37,9 @@ const IDLE: Duration = Duration::from_secs(10);
 
 /// The longest question, in bytes: a longer datagram is cut, and no question then; a stream ends with it.
 const QUESTION: usize = 4096;
+
+/// How often a question is asked again when something had to be found out for it. Once is enough, unless services change.
+const TRIES: usize = 3;
 
 /// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -62,9 +67,10 @@ impl Asker {
 #[derive(Debug, Clone)]
 pub(super) struct Resolver {
     pub(super) asker: Asker,
-    pub(super) table: watch::Receiver<Arc<NameTable>>,
+    pub(super) table: watch::Receiver<NameTable>,
     pub(super) names: Option<Arc<dyn ServiceNames>>,
     pub(super) servers: Arc<HostServers>,
+    pub(super) turns: Arc<Turns>,
 }
 
 /// What each container may have at once, so that one keeps no other out.
@@ -112,44 +118,52 @@ pub(super) async fn serve(resolver: Resolver, sockets: NameSockets) {
 
 impl Resolver {
     async fn answer(&self, from: IpAddr, question: &[u8], stream: bool) -> Option<Vec<u8>> {
-        let table = Arc::clone(&self.table.borrow());
+        let resident = || self.table.borrow().container_at(from).map(str::to_owned);
         let container = match &self.asker {
-            Asker::Container(id) => id,
-            Asker::Neighbours => match table.container_at(from) {
-                Some(id) => id,
-                // Somebody else who reaches the bridge, as the host does.
-                None => return refusal(question),
-            },
+            Asker::Container(id) => Some(id.to_string()),
+            Asker::Neighbours => resident(),
         };
-        match answer(&table, container, question, stream) {
+        let Some(container) = container else {
+            // Somebody else who reaches the bridge, as the host does.
+            return refuse(question, ResponseCode::Refused);
+        };
+        let known = answer((&self.table.borrow(), &self.turns), &container, question, stream);
+        match known {
             Outcome::Answer(bytes) => return Some(bytes),
             Outcome::Ignore => return None,
             Outcome::Ask => {}
         }
-        if let Some(answer) = self.of_service(&table, container, question, stream) {
+        if let Some(answer) = self.of_service(&container, question, stream).await {
             return Some(answer);
         }
-        let answer = match table.servers(container) {
+        if let Some(answer) = without_name(question, |address| self.table.borrow().is_inside(address)) {
+            return Some(answer);
+        }
+        let servers = self.table.borrow().servers(&container).map(<[IpAddr]>::to_vec);
+        let answer = match servers.as_deref() {
             None => None,
             Some([]) => self.servers.ask(question, stream, &[]).await,
             Some(own) => {
-                let room = room(question, stream);
-                let answer = forward::ask(own, question, stream, room).await;
-                answer.and_then(|answer| fit(answer, room))
+                let answer = berth_dns::ask(own, question, stream).await;
+                answer.and_then(|answer| fit_foreign(answer, question, stream))
             }
         };
-        answer.or_else(|| failure(question))
+        answer.or_else(|| refuse(question, ResponseCode::ServFail))
     }
 
-    fn of_service(
-        &self,
-        table: &NameTable,
-        container: &str,
-        question: &[u8],
-        stream: bool,
-    ) -> Option<Vec<u8>> {
-        let reach = |place| table.reach(container, place);
-        self.names.as_ref()?.answer(question, stream, &reach)
+    async fn of_service(&self, container: &str, question: &[u8], stream: bool) -> Option<Vec<u8>> {
+        let names = self.names.as_ref()?;
+        for _ in 0..TRIES {
+            let answered = names.answer(question, stream, &|place| {
+                self.table.borrow().reach(container, place)
+            });
+            match answered {
+                ServiceAnswer::Message(answer) => return Some(answer),
+                ServiceAnswer::Unknown => return None,
+                ServiceAnswer::Later(found_out) => found_out.await,
+            }
+        }
+        refuse(question, ResponseCode::ServFail)
     }
 }
 
@@ -219,14 +233,14 @@ async fn streams(resolver: Resolver, listener: TcpListener) {
 
 async fn talk(resolver: &Resolver, from: IpAddr, mut stream: TcpStream) -> io::Result<()> {
     loop {
-        let Ok(question) = timeout(IDLE, forward::read(&mut stream, QUESTION)).await else {
+        let Ok(question) = timeout(IDLE, read_message(&mut stream, QUESTION)).await else {
             return Ok(());
         };
         let Some(answer) = resolver.answer(from, &question?, true).await else {
             return Ok(());
         };
         // Who does not take its answer has no place here either.
-        timeout(IDLE, forward::write(&mut stream, &answer)).await??;
+        timeout(IDLE, write_message(&mut stream, &answer)).await??;
     }
 }
 

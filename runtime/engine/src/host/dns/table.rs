@@ -1,8 +1,12 @@
 //! Which names a container may know, and what they stand for. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+
+use berth_plan::ipam::overlap;
+
+use crate::model::networks::masked6;
 
 /// The names of all networks, and who sees which of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +21,9 @@ pub(crate) struct NameTable {
     pub(crate) places: BTreeMap<IpAddr, Arc<Place>>,
     /// Where containers reach the host.
     pub(crate) host: Option<IpAddr>,
+    /// Those of all networks: the first address and the length of the prefix.
+    pub(crate) subnets: Vec<(Ipv4Addr, u8)>,
+    pub(crate) subnets6: Vec<(Ipv6Addr, u8)>,
 }
 
 /// Where a container is.
@@ -42,7 +49,84 @@ pub(crate) struct View {
     pub(crate) servers: Option<Vec<IpAddr>>,
 }
 
+/// What one container adds to the table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) place: Arc<Place>,
+    /// Its names in each network, by id of the network.
+    pub(crate) names: Vec<(String, BTreeSet<String>)>,
+    /// What its addresses are called.
+    pub(crate) called: String,
+    /// None where it is in no network that is there.
+    pub(crate) view: Option<View>,
+}
+
+impl Entry {
+    /// Each network where it has names, with its addresses there.
+    fn named(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
+        self.names.iter().flat_map(|(network, names)| {
+            let places = self.place.addresses.iter();
+            let here = places.filter(move |(of, _)| of == network);
+            here.map(move |(_, address)| (network, names, *address))
+        })
+    }
+}
+
 impl NameTable {
+    /// Adds what a container has.
+    pub(crate) fn insert(&mut self, entry: &Entry) {
+        for (network, names, address) in entry.named() {
+            let called = self.addresses.entry(network.clone()).or_default();
+            called.insert(address, entry.called.clone());
+            for name in names {
+                self.add(network, name, address);
+            }
+        }
+        for (_, address) in &entry.place.addresses {
+            self.places.insert(*address, Arc::clone(&entry.place));
+        }
+        if let Some(view) = &entry.view {
+            self.views.insert(entry.place.container.clone(), view.clone());
+        }
+    }
+
+    /// Takes out what a container had, but for addresses that another one has by now.
+    pub(crate) fn remove(&mut self, entry: &Entry) {
+        for (network, names, address) in entry.named() {
+            let is_called = |called: &mut BTreeMap<IpAddr, String>| {
+                if called.get(&address) == Some(&entry.called) {
+                    called.remove(&address);
+                }
+                called.is_empty()
+            };
+            if self.addresses.get_mut(network).is_some_and(is_called) {
+                self.addresses.remove(network);
+            }
+            let Some(known) = self.names.get_mut(network) else {
+                continue;
+            };
+            for name in names {
+                let name = name.to_lowercase();
+                if let Some(found) = known.get_mut(&name) {
+                    found.remove(&address);
+                    if found.is_empty() {
+                        known.remove(&name);
+                    }
+                }
+            }
+            if known.is_empty() {
+                self.names.remove(network);
+            }
+        }
+        for (_, address) in &entry.place.addresses {
+            let is_its = |place: &Arc<Place>| place.container == entry.place.container;
+            if self.places.get(address).is_some_and(is_its) {
+                self.places.remove(address);
+            }
+        }
+        self.views.remove(&entry.place.container);
+    }
+
     /// The addresses of a name; none when nobody has it. Names are compared without regard to case.
     pub(crate) fn find(&self, container: &str, name: &str) -> Option<BTreeSet<IpAddr>> {
         let view = self.views.get(container)?;
@@ -74,6 +158,17 @@ impl NameTable {
     /// Where a container asks for names that are nobody's here.
     pub(crate) fn servers(&self, container: &str) -> Option<&[IpAddr]> {
         self.views.get(container)?.servers.as_deref()
+    }
+
+    /// Whether an address belongs to a network of containers.
+    pub(crate) fn is_inside(&self, address: IpAddr) -> bool {
+        match address {
+            IpAddr::V4(address) => self.subnets.iter().any(|subnet| overlap(*subnet, (address, 32))),
+            IpAddr::V6(address) => {
+                let mut subnets = self.subnets6.iter();
+                subnets.any(|(first, length)| masked6(address, *length) == *first)
+            }
+        }
     }
 
     /// The container with this address.

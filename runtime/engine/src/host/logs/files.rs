@@ -1,11 +1,19 @@
-//! The files of one log, oldest first: `NAME.2`, `NAME.1`, `NAME`. The keeper renames full ones while they are read.
+//! The files of one log, oldest first: `NAME.2`, `NAME.1`, `NAME`. The keeper renames full ones while they are read, and removes
+//! the oldest.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::fs::{self, File, Metadata};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use berth_exec::{line_ends, lines_before, lines_of};
+use serde::{Deserialize, Serialize};
+
+use super::held::{Held, LEAST};
+use super::{MAX_RECORD, Record};
+use crate::model::clock;
 
 /// How much of a file is searched at a time.
 const BLOCK: usize = 64 * 1024;
@@ -18,10 +26,34 @@ const MAX_FILES: usize = 1001;
 pub(super) enum Piece {
     /// So many bytes of the same file.
     Bytes(usize),
-    /// The next bytes are another file's.
-    OtherFile,
+    /// The next bytes are another file's, and so many lines between the two are gone.
+    OtherFile(u64),
     /// There is no more at present.
     End,
+}
+
+/// Where a line of a log begins. It holds as long as its file is there, under whichever name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
+    inode: u64,
+    /// When the file was made, in nanoseconds: the number of one that is gone is soon another one's.
+    made: i64,
+    pub(super) offset: u64,
+    /// How many lines the log had before, where that is known.
+    line: Option<u64>,
+}
+
+/// Where to begin.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Start {
+    /// With the first line that is kept.
+    First,
+    /// With the last so many lines.
+    Tail(u64),
+    /// Not long before the first line of this time. Lines from before the clock was set back may be passed over.
+    Since(i64),
+    /// So many lines after a place; the reader has to leave them out itself, if it is there.
+    After(Place, u64),
 }
 
 /// The open files that are still to be read.
@@ -32,30 +64,46 @@ pub(super) struct LogFiles {
     file: File,
     /// Bytes of it that have been read.
     position: u64,
+    /// The lines of the log up to there. None where that is not known, as after a search for the last lines.
+    line: Option<u64>,
     /// Those after it.
     next: VecDeque<File>,
+    /// Files that come later belong to it as well.
+    follow: bool,
+    held: Held,
+    /// Lines that are gone before the first one that is read.
+    missing: u64,
+    /// Lines of files that were given up, if nothing else tells how many there were.
+    given_up: u64,
 }
 
 impl LogFiles {
-    /// Opens all of them, at the place where the last `tail` lines begin; none when there is no log.
-    pub(super) fn open(path: &Path, tail: Option<u64>) -> io::Result<Option<Self>> {
+    /// Opens all of them; none when there is no log.
+    pub(super) fn open(path: &Path, start: Start, follow: bool) -> io::Result<Option<Self>> {
         let mut files = newest_first(path, None)?;
-        let mut position = 0;
-        if let Some(mut lines) = tail {
-            for number in 0..files.len() {
-                let (start, missing) = tail_start(&mut files[number], lines)?;
-                if missing == 0 {
+        let (mut position, mut line, mut missing) = (0, None, 0);
+        match start {
+            Start::First => {}
+            Start::Tail(lines) => position = skip_to_tail(&mut files, lines)?,
+            Start::Since(time) => position = skip_to_time(&mut files, time)?,
+            Start::After(place, lines) => match find(&files, place)? {
+                Some(number) => {
                     files.truncate(number + 1);
-                    position = start;
-                    break;
+                    (position, line) = (place.offset, place.line);
                 }
-                lines = missing;
-            }
+                None => {
+                    let first = files.last().and_then(lines_before);
+                    missing = gone(place.line.map(|line| line + lines), first);
+                }
+            },
         }
         let Some(mut file) = files.pop() else {
             return Ok(None);
         };
         file.seek(SeekFrom::Start(position))?;
+        if position == 0 {
+            line = lines_before(&file);
+        }
         for file in &mut files {
             file.rewind()?;
         }
@@ -63,21 +111,34 @@ impl LogFiles {
             path: path.to_owned(),
             file,
             position,
+            line,
             next: files.into_iter().rev().collect(),
+            follow,
+            held: Held::default(),
+            missing,
+            given_up: 0,
         }))
     }
 
     /// Reads what comes next.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Piece> {
+        if self.missing > 0 {
+            return Ok(Piece::OtherFile(std::mem::take(&mut self.missing)));
+        }
+        // Whoever reads slowly may be overtaken, too.
+        self.hold()?;
         let mut count = self.file.read(buffer)?;
         if count == 0 && self.next.is_empty() {
             if self.file.metadata()?.len() < self.position {
                 // It was full, and has been emptied.
                 self.file.rewind()?;
                 self.position = 0;
-                return Ok(Piece::OtherFile);
+                let before = lines_before(&self.file);
+                let missing = gone(self.line, before);
+                self.line = self.line.max(before);
+                return Ok(Piece::OtherFile(missing));
             }
-            self.look_for_newer()?;
+            self.hold()?;
             if self.next.is_empty() {
                 return Ok(Piece::End);
             }
@@ -86,26 +147,93 @@ impl LogFiles {
         }
         if count > 0 {
             self.position += count as u64;
+            self.line = self.line.map(|line| line + line_ends(&buffer[..count]));
             return Ok(Piece::Bytes(count));
         }
-        if let Some(file) = self.next.pop_front() {
-            self.file = file;
-            self.position = 0;
-        }
-        Ok(Piece::OtherFile)
+        Ok(Piece::OtherFile(self.go_on()?))
     }
 
-    /// Files that have come after the one that is read. As long as that is the newest, this costs one look at its name.
-    fn look_for_newer(&mut self) -> io::Result<()> {
-        let own = identity(&self.file)?;
-        if fs::metadata(&self.path).is_ok_and(|newest| (newest.dev(), newest.ino()) == own) {
+    /// Where the last so many bytes that were read begin. There must be whole lines before them only.
+    pub(super) fn place(&self, unused: usize) -> io::Result<Place> {
+        let file = self.file.metadata()?;
+        Ok(Place {
+            inode: file.ino(),
+            made: made(&file),
+            offset: self.position - unused as u64,
+            line: self.line,
+        })
+    }
+
+    /// Opens what has come since the last look, so that it is still there when it is wanted. Files that are removed meanwhile go on to
+    /// take room on the disk, of which there is only so much for that: then the oldest are given up.
+    pub(super) fn hold(&mut self) -> io::Result<()> {
+        if !self.follow || !self.look_for_newer()? {
             return Ok(());
         }
-        for file in newest_first(&self.path, Some(own))? {
-            self.next.push_front(file);
+        while !self.held.set(self.removed()?) {
+            // What still has its name takes no room of its own.
+            if self.next.front().map(room_of).transpose()?.unwrap_or_default() == 0 {
+                break;
+            }
+            let Some(file) = self.next.pop_front() else { break };
+            if lines_before(&file).is_none() {
+                self.given_up += lines_of(&file)?;
+            }
         }
         Ok(())
     }
+
+    /// What the removed ones take.
+    fn removed(&self) -> io::Result<u64> {
+        std::iter::once(&self.file).chain(&self.next).map(room_of).sum()
+    }
+
+    /// Files that have come after the last one that is known. As long as that is the newest, this costs one look at its name.
+    fn look_for_newer(&mut self) -> io::Result<bool> {
+        let known = identity(self.next.back().unwrap_or(&self.file))?;
+        if fs::metadata(&self.path).is_ok_and(|newest| (newest.dev(), newest.ino()) == known) {
+            return Ok(false);
+        }
+        let newer = newest_first(&self.path, Some(known))?;
+        let found = !newer.is_empty();
+        self.next.extend(newer.into_iter().rev());
+        Ok(found)
+    }
+
+    /// Begins with the next file. How many lines between the two are gone.
+    fn go_on(&mut self) -> io::Result<u64> {
+        let Some(file) = self.next.pop_front() else {
+            return Ok(0);
+        };
+        let first = lines_before(&file);
+        if self.line.is_none() && first.is_some() {
+            let before = lines_before(&self.file);
+            self.line = before
+                .map(|before| Ok::<_, io::Error>(before + lines_of(&self.file)?))
+                .transpose()?;
+        }
+        let missing = gone(self.line, first).max(std::mem::take(&mut self.given_up));
+        (self.file, self.position, self.line) = (file, 0, first);
+        if self.next.is_empty() {
+            self.held.set(0);
+        }
+        Ok(missing)
+    }
+}
+
+/// How many lines there are between the last one that was read and the first one that comes.
+fn gone(read: Option<u64>, next: Option<u64>) -> u64 {
+    read.zip(next).map_or(0, |(read, next)| next.saturating_sub(read))
+}
+
+/// What a file takes on the disk that only its readers keep there.
+fn room_of(file: &File) -> io::Result<u64> {
+    let file = file.metadata()?;
+    Ok(if file.nlink() == 0 {
+        file.len().max(LEAST)
+    } else {
+        0
+    })
 }
 
 fn identity(file: &File) -> io::Result<(u64, u64)> {
@@ -113,10 +241,27 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-/// All that are there, or those that are newer than one. One that is renamed meanwhile is met twice, and taken once.
+fn made(file: &Metadata) -> i64 {
+    // Some file systems do not know.
+    file.created().map_or(0, clock::nanos)
+}
+
+/// Which of the files has a place.
+fn find(files: &[File], place: Place) -> io::Result<Option<usize>> {
+    for (number, file) in files.iter().enumerate() {
+        let file = file.metadata()?;
+        if (file.ino(), made(&file)) == (place.inode, place.made) && file.len() >= place.offset {
+            return Ok(Some(number));
+        }
+    }
+    Ok(None)
+}
+
+/// All that are there, or those that are newer than one, while the keeper may rename them.
 fn newest_first(path: &Path, than: Option<(u64, u64)>) -> io::Result<Vec<File>> {
     let mut files: Vec<File> = Vec::new();
     let mut seen = Vec::new();
+    let mut holes = 0;
     for number in 0..MAX_FILES {
         let opened = if number == 0 {
             File::open(path)
@@ -127,22 +272,84 @@ fn newest_first(path: &Path, than: Option<(u64, u64)>) -> io::Result<Vec<File>> 
         };
         match opened {
             Ok(file) => {
+                holes = 0;
                 let identity = identity(&file)?;
                 if than == Some(identity) {
                     break;
                 }
-                if !seen.contains(&identity) {
-                    seen.push(identity);
-                    files.push(file);
+                match seen.iter().position(|known| *known == identity) {
+                    None => {
+                        seen.push(identity);
+                        files.push(file);
+                    }
+                    // It was renamed meanwhile, and what was met since is newer: that is for the next look.
+                    Some(place) => {
+                        seen.truncate(place + 1);
+                        files.truncate(place + 1);
+                    }
                 }
             }
-            // Between the renaming of the last one and the making of the next.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && number == 0 => {}
+            // While files are renamed one name is free.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && holes == 0 => holes = 1,
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             Err(error) => return Err(error),
         }
     }
     Ok(files)
+}
+
+/// Leaves those that have the last lines. Gives the place in the first of them where these begin.
+fn skip_to_tail(files: &mut Vec<File>, mut lines: u64) -> io::Result<u64> {
+    for number in 0..files.len() {
+        let (start, missing) = tail_start(&mut files[number], lines)?;
+        if missing == 0 {
+            files.truncate(number + 1);
+            return Ok(start);
+        }
+        lines = missing;
+    }
+    Ok(0)
+}
+
+/// Leaves those that have lines of a time or later. Gives a place in the first of them before these.
+fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
+    for number in 0..files.len() {
+        if let Some(place) = earlier(&mut files[number], time)? {
+            files.truncate(number + 1);
+            return Ok(place);
+        }
+    }
+    Ok(0)
+}
+
+/// Where a line begins that is earlier than a time; none if all are later. Each step back from the end is as long as all before it, so
+/// that the way costs no more than reading what comes after it.
+fn earlier(file: &mut File, time: i64) -> io::Result<Option<u64>> {
+    let end = file.seek(SeekFrom::End(0))?;
+    let mut back = BLOCK as u64;
+    loop {
+        let start = end.saturating_sub(back);
+        let found = line_after(file, start)?.filter(|(_, written)| *written < time);
+        if found.is_some() || start == 0 {
+            return Ok(found.map(|(place, _)| place));
+        }
+        back *= 2;
+    }
+}
+
+/// The first whole line after a place, and when it was written.
+fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
+    file.seek(SeekFrom::Start(start))?;
+    let mut reader = BufReader::new(file).take(2 * MAX_RECORD as u64);
+    let mut place = start;
+    if start > 0 {
+        place += reader.skip_until(b'\n')? as u64;
+    }
+    let mut line = Vec::new();
+    reader.read_until(b'\n', &mut line)?;
+    let written = serde_json::from_slice::<Record<'_>>(&line).ok();
+    let written = written.and_then(|record| clock::parse_rfc3339(&record.time));
+    Ok(written.map(|written| (place, written)))
 }
 
 /// Where the last `lines` lines of a file begin, found by reading backwards, and how many lines it lacks.

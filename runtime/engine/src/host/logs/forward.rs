@@ -1,293 +1,34 @@
 //! Lines that go to the host's log as well: the drivers `syslog` and `journald`.
 //!
 //! The lines are on disk first, as those of every container, so `logs` shows them too. From there they are sent, in order
-//! and at least once: while nobody takes them they wait, as long as the files are kept.
+//! and at least once: while nobody takes them they wait, as long as the files are kept. What is removed before is told of.
 
-use std::collections::BTreeMap;
-use std::io::{self, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _, UdpSocket};
-use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_wire::docker::Stream;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::attributes::{chosen, tag};
-use super::{LogOptions, read};
+use super::files::{Place, Start};
+use super::target::{Connection, LogTarget};
+use super::{Batch, LogOptions, read_from};
 use crate::model::clock;
 use crate::model::container::{Container, RunState};
 
-/// Where the journal takes entries.
-const JOURNAL: &str = "/run/systemd/journal/socket";
-/// Where the host's syslog is, the usual places first.
-const SYSLOG: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
-/// The port of a syslog elsewhere.
-const SYSLOG_PORT: &str = "514";
 /// Between two tries to reach whoever takes lines.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How often it is noted down how far the lines have come.
 const NOTE: Duration = Duration::from_secs(1);
-/// How long a line may take on its way.
-const SEND_TIME: Duration = Duration::from_secs(5);
-
-/// How a line is told to be of the output or of errors.
-const INFO: u8 = 6;
-const ERROR: u8 = 3;
-
-/// Syslog's facilities by number.
-const FACILITIES: [&str; 24] = [
-    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "",
-    "", "", "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
-];
-const DAEMON: u8 = 3;
-
-/// Who takes the lines of a container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LogTarget {
-    destination: Destination,
-    tag: String,
-    /// Fields of each entry in the journal.
-    fields: Vec<(String, String)>,
-    facility: u8,
-    format: Format,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Destination {
-    Journal,
-    /// A socket of the host.
-    Unix(PathBuf),
-    Udp(String),
-    Tcp(String),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Format {
-    /// As programs of the host write it.
-    Local,
-    Rfc3164,
-    Rfc5424 {
-        micro: bool,
-    },
-}
-
-/// An open way there.
-#[derive(Debug)]
-enum Connection {
-    Datagrams(UnixDatagram),
-    Stream(UnixStream),
-    Udp(UdpSocket),
-    Tcp(TcpStream),
-}
-
-impl LogTarget {
-    /// None where the lines stay here.
-    pub(crate) fn of(container: &Container) -> Option<LogTarget> {
-        let log = &container.host_config.log_config;
-        let option = |name: &str| log.config.get(name).map(String::as_str);
-        let tag = tag(container, option("tag").unwrap_or("{{.ID}}"));
-        let destination = match log.driver.as_str() {
-            "journald" => Destination::Journal,
-            "syslog" => address(option("syslog-address").unwrap_or_default()),
-            _ => return None,
-        };
-        let facility = option("syslog-facility").unwrap_or_default();
-        let number = FACILITIES
-            .iter()
-            .position(|name| !name.is_empty() && *name == facility);
-        let number = number.map_or_else(|| facility.parse().ok(), |place| u8::try_from(place).ok());
-        Some(LogTarget {
-            fields: fields(container, &tag),
-            destination,
-            tag,
-            facility: number.unwrap_or(DAEMON),
-            format: match option("syslog-format") {
-                Some("rfc3164") => Format::Rfc3164,
-                Some("rfc5424") => Format::Rfc5424 { micro: false },
-                Some("rfc5424micro") => Format::Rfc5424 { micro: true },
-                Some(_) | None => Format::Local,
-            },
-        })
-    }
-
-    /// Whether somebody is there who takes lines.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        let opened = self.open().map(drop);
-        opened.map_err(|error| match &self.destination {
-            Destination::Journal => "journald is not enabled on this host".to_owned(),
-            Destination::Unix(_) | Destination::Udp(_) | Destination::Tcp(_) => error.to_string(),
-        })
-    }
-
-    fn open(&self) -> io::Result<Connection> {
-        let unix = |path: &Path| {
-            let socket = UnixDatagram::unbound()?;
-            match socket.connect(path) {
-                Ok(()) => {
-                    socket.set_write_timeout(Some(SEND_TIME))?;
-                    Ok(Connection::Datagrams(socket))
-                }
-                // It may want a stream.
-                Err(error) => UnixStream::connect(path)
-                    .map(Connection::Stream)
-                    .map_err(|_| error),
-            }
-        };
-        match &self.destination {
-            Destination::Journal => unix(Path::new(JOURNAL)),
-            Destination::Unix(path) => unix(path),
-            Destination::Udp(address) => {
-                let socket = UdpSocket::bind("[::]:0").or_else(|_| UdpSocket::bind("0.0.0.0:0"))?;
-                socket.connect(address)?;
-                Ok(Connection::Udp(socket))
-            }
-            Destination::Tcp(address) => {
-                let found = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
-                let stream = TcpStream::connect_timeout(&found, SEND_TIME)?;
-                stream.set_write_timeout(Some(SEND_TIME))?;
-                Ok(Connection::Tcp(stream))
-            }
-        }
-    }
-
-    fn message(&self, stream: Stream, time: i64, line: &str) -> Vec<u8> {
-        let severity = if stream == Stream::Stderr { ERROR } else { INFO };
-        if self.destination == Destination::Journal {
-            return self.entry(severity, time, line);
-        }
-        let priority = self.facility << 3 | severity;
-        let (tag, own) = (&self.tag, std::process::id());
-        let host = || {
-            let name = rustix::system::uname();
-            name.nodename().to_string_lossy().into_owned()
-        };
-        let mut text = match self.format {
-            Format::Local => format!("<{priority}>{} {tag}[{own}]: {line}", clock::render_stamp(time)),
-            Format::Rfc3164 => {
-                format!(
-                    "<{priority}>{} {} {tag}[{own}]: {line}",
-                    clock::render_stamp(time),
-                    host()
-                )
-            }
-            Format::Rfc5424 { micro } => {
-                let time = clock::render_zulu(time, micro);
-                format!("<{priority}>1 {time} {} {tag} {own} {tag} - {line}", host())
-            }
-        };
-        text.push('\n');
-        text.into_bytes()
-    }
-
-    /// An entry of the journal: a field a line, or its length and its bytes where it has lines itself.
-    fn entry(&self, severity: u8, time: i64, line: &str) -> Vec<u8> {
-        let mut entry = Vec::new();
-        let (severity, time) = (severity.to_string(), clock::render(time));
-        let own = [
-            ("MESSAGE", line),
-            ("PRIORITY", &severity),
-            ("SYSLOG_TIMESTAMP", &time),
-        ];
-        let known = self
-            .fields
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
-        for (name, value) in own.into_iter().chain(known) {
-            entry.extend_from_slice(name.as_bytes());
-            if value.contains('\n') {
-                entry.push(b'\n');
-                entry.extend_from_slice(&(value.len() as u64).to_le_bytes());
-            } else {
-                entry.push(b'=');
-            }
-            entry.extend_from_slice(value.as_bytes());
-            entry.push(b'\n');
-        }
-        entry
-    }
-}
-
-impl Connection {
-    fn send(&mut self, message: &[u8]) -> io::Result<()> {
-        match self {
-            Connection::Datagrams(socket) => socket.send(message).map(drop),
-            Connection::Udp(socket) => socket.send(message).map(drop),
-            Connection::Stream(stream) => stream.write_all(message),
-            Connection::Tcp(stream) => stream.write_all(message),
-        }
-    }
-}
-
-fn address(text: &str) -> Destination {
-    let with_port = |rest: &str| {
-        if rest
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
-        {
-            rest.to_owned()
-        } else {
-            format!("{rest}:{SYSLOG_PORT}")
-        }
-    };
-    match text.split_once("://") {
-        Some(("udp", rest)) => Destination::Udp(with_port(rest)),
-        Some(("tcp", rest)) => Destination::Tcp(with_port(rest)),
-        Some((_, path)) => Destination::Unix(PathBuf::from(path)),
-        None => {
-            let found = SYSLOG.iter().find(|path| Path::new(path).exists());
-            Destination::Unix(PathBuf::from(found.unwrap_or(&SYSLOG[0])))
-        }
-    }
-}
-
-/// What the journal knows of a container, by the names that Docker gives it.
-fn fields(container: &Container, tag: &str) -> Vec<(String, String)> {
-    let short: String = container.id.chars().take(12).collect();
-    let own = [
-        ("CONTAINER_ID", short.as_str()),
-        ("CONTAINER_ID_FULL", &container.id),
-        ("CONTAINER_NAME", &container.name),
-        ("CONTAINER_TAG", tag),
-        ("IMAGE_NAME", &container.image),
-        ("SYSLOG_IDENTIFIER", tag),
-    ];
-    let mut fields: BTreeMap<String, String> = BTreeMap::new();
-    for (name, value) in chosen(container) {
-        let letter = |letter: char| {
-            if letter.is_ascii_alphanumeric() {
-                letter
-            } else {
-                '_'
-            }
-        };
-        let name: String = name.to_uppercase().chars().map(letter).collect();
-        fields.insert(name.trim_start_matches('_').to_owned(), value);
-    }
-    fields.remove("");
-    for (name, value) in own {
-        fields.insert(name.to_owned(), value.to_owned());
-    }
-    fields.into_iter().collect()
-}
 
 /// Sends what a container writes, as long as it is there. Where an earlier engine has stopped is where it goes on.
 pub(crate) async fn send_all(container: Arc<Container>, log: PathBuf, mut run: watch::Receiver<RunState>) {
     let Some(target) = LogTarget::of(&container) else {
         return;
     };
-    let note = log.with_extension("sent");
-    let last = std::fs::read_to_string(&note).ok();
-    let mut forwarder = Forwarder {
-        target,
-        connection: None,
-        note,
-        noted: Instant::now(),
-        last: last.and_then(|text| text.trim().parse().ok()),
-        warned: false,
-        id: container.id.clone(),
-    };
+    let mut forwarder = Forwarder::new(&container.id, target, &log);
     loop {
         let seen = run.borrow_and_update().exits;
         let Some(back) = send_run(forwarder, &log, run.clone()).await else {
@@ -303,39 +44,49 @@ pub(crate) async fn send_all(container: Arc<Container>, log: PathBuf, mut run: w
 
 /// Sends what is there, and what comes until the end of the run. None when the engine or the container goes.
 async fn send_run(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<RunState>) -> Option<Forwarder> {
-    let options = LogOptions {
-        stdout: true,
-        stderr: true,
-        since: forwarder.last.map(|last| last.saturating_add(1)),
-        until: None,
-        tail: None,
-        timestamps: true,
-        details: None,
-        follow: true,
-        raw: false,
-    };
-    let mut lines = read(log.to_owned(), options, run.clone());
-    while let Some(Ok(mut batch)) = lines.recv().await {
-        while !batch.is_empty() {
-            let before = batch.len();
-            let sent = tokio::task::spawn_blocking(move || {
-                let sent = forwarder.send(&batch);
-                (forwarder, batch.slice(sent..))
-            });
-            (forwarder, batch) = sent.await.ok()?;
-            if batch.len() == before {
-                tokio::time::sleep(AGAIN).await;
-                if run.borrow().removed {
-                    return None;
+    loop {
+        let (start, since) = forwarder.resume();
+        let options = LogOptions {
+            stdout: true,
+            stderr: true,
+            since,
+            until: None,
+            tail: None,
+            timestamps: true,
+            details: None,
+            follow: true,
+            raw: false,
+        };
+        let mut batches = read_from::<Batch>(start, log.to_owned(), options, run.clone());
+        let error = loop {
+            match batches.recv().await {
+                Some(Ok(batch)) => forwarder = forwarder.send_batch(batch, &run).await?,
+                Some(Err(error)) => break error,
+                None => {
+                    forwarder.write_note();
+                    return Some(forwarder);
                 }
             }
-        }
-        if lines.is_empty() {
-            forwarder.write_note();
+            if batches.is_empty() {
+                forwarder.write_note();
+            }
+        };
+        forwarder.warn(&error);
+        tokio::time::sleep(AGAIN).await;
+        if run.borrow().removed {
+            return None;
         }
     }
-    forwarder.write_note();
-    Some(forwarder)
+}
+
+/// How far the lines have come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Sent {
+    /// So many lines from a place on.
+    From { place: Place, lines: u64 },
+    /// Up to this time, and some with the same one: all that earlier engines noted.
+    Until(i64),
 }
 
 struct Forwarder {
@@ -343,16 +94,77 @@ struct Forwarder {
     connection: Option<Connection>,
     note: PathBuf,
     noted: Instant,
-    /// The time of the last line that was taken.
-    last: Option<i64>,
-    /// It was said that nobody takes lines.
+    sent: Option<Sent>,
+    /// Where the log is read again, until the first line from there has come.
+    resumed: Option<Place>,
+    /// Lines that come again, and were sent before.
+    again: u64,
+    /// It was said that lines wait.
     warned: bool,
     id: String,
 }
 
 impl Forwarder {
-    /// Sends lines until nobody takes them any more; how many bytes of the batch are done with.
-    fn send(&mut self, batch: &[u8]) -> usize {
+    /// Goes on where the note beside the log says.
+    fn new(id: &str, target: LogTarget, log: &Path) -> Self {
+        let note = log.with_extension("sent");
+        let sent = std::fs::read(&note).ok();
+        Self {
+            target,
+            connection: None,
+            note,
+            noted: Instant::now(),
+            sent: sent.and_then(|text| serde_json::from_slice(&text).ok()),
+            resumed: None,
+            again: 0,
+            warned: false,
+            id: id.to_owned(),
+        }
+    }
+
+    /// Where to begin to read, and from which time on.
+    fn resume(&mut self) -> (Start, Option<i64>) {
+        (self.resumed, self.again) = (None, 0);
+        match self.sent {
+            None => (Start::First, None),
+            Some(Sent::Until(time)) => (Start::First, Some(time)),
+            Some(Sent::From { place, lines }) => {
+                (self.resumed, self.again) = (Some(place), lines);
+                (Start::After(place, lines), None)
+            }
+        }
+    }
+
+    /// Sends a batch, however long that takes. None when the engine or the container goes.
+    async fn send_batch(mut self, batch: Batch, run: &watch::Receiver<RunState>) -> Option<Self> {
+        let Batch { mut frames, place } = batch;
+        if let Some(place) = place {
+            // If the file is gone, all that comes is new.
+            if self.resumed.take().is_some_and(|resumed| resumed != place) {
+                self.again = 0;
+            }
+            self.sent = Some(Sent::From { place, lines: 0 });
+        }
+        while !frames.is_empty() {
+            let before = frames.len();
+            let sent = tokio::task::spawn_blocking(move || {
+                let sent = self.send(&frames, place.is_some());
+                (self, frames.slice(sent..))
+            });
+            (self, frames) = sent.await.ok()?;
+            if frames.len() == before {
+                tokio::time::sleep(AGAIN).await;
+                if run.borrow().removed {
+                    return None;
+                }
+            }
+        }
+        Some(self)
+    }
+
+    /// Sends lines until nobody takes them any more; how many bytes of the batch are done with. What does not stand in the log does
+    /// not count.
+    fn send(&mut self, batch: &[u8], counts: bool) -> usize {
         /// Before each line: its stream, and its length.
         const HEADER: usize = 8;
         let mut rest = batch;
@@ -365,15 +177,15 @@ impl Forwarder {
             } else {
                 Stream::Stdout
             };
-            let text = String::from_utf8_lossy(text);
-            let (time, line) = text.split_once(' ').unwrap_or(("", &text));
-            let time = clock::parse_rfc3339(time).unwrap_or_default();
-            let message = self.target.message(stream, time, line.trim_end_matches('\n'));
-            if !self.deliver(&message) {
+            if counts && self.again > 0 {
+                self.again -= 1;
+            } else if !self.deliver(stream, &String::from_utf8_lossy(text)) {
                 return batch.len() - rest.len();
             }
             rest = after;
-            self.last = Some(time);
+            if let Some(Sent::From { lines, .. }) = self.sent.as_mut().filter(|_| counts) {
+                *lines += 1;
+            }
             if self.noted.elapsed() >= NOTE {
                 self.write_note();
             }
@@ -381,73 +193,131 @@ impl Forwarder {
         batch.len()
     }
 
-    fn deliver(&mut self, message: &[u8]) -> bool {
-        let connection = self.connection.take().map_or_else(|| self.target.open(), Ok);
-        match connection.and_then(|mut connection| connection.send(message).map(|()| connection)) {
+    /// Hands over a line with its time in front; false when nobody takes it.
+    fn deliver(&mut self, stream: Stream, text: &str) -> bool {
+        let (time, line) = text.split_once(' ').unwrap_or(("", text));
+        let time = clock::parse_rfc3339(time).unwrap_or_default();
+        let message = self.target.message(stream, time, line.trim_end_matches('\n'));
+        let connection = self
+            .connection
+            .take()
+            .filter(|connection| !connection.is_closed());
+        let connection = connection.map_or_else(|| self.target.open(), Ok);
+        match connection.and_then(|mut connection| connection.send(&message).map(|()| connection)) {
             Ok(connection) => {
                 (self.connection, self.warned) = (Some(connection), false);
                 true
             }
-            // It will never be taken.
             Err(error) if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::MSGSIZE) => {
+                let length = message.len();
+                tracing::warn!(
+                    container = self.id,
+                    length,
+                    "a line is too long for the log service and is left out"
+                );
                 true
             }
             Err(error) => {
-                if !std::mem::replace(&mut self.warned, true) {
-                    tracing::warn!(container = self.id, %error, "nobody takes the lines of this container; they wait");
-                }
+                self.warn(&error);
                 false
             }
         }
     }
 
+    /// Says once why lines wait.
+    fn warn(&mut self, error: &io::Error) {
+        if !std::mem::replace(&mut self.warned, true) {
+            tracing::warn!(container = self.id, %error, "the log service does not answer; the lines of this container wait");
+        }
+    }
+
     fn write_note(&mut self) {
         self.noted = Instant::now();
-        if let Some(last) = self.last {
+        if let Some(sent) = self.sent {
+            let fresh = self.note.with_extension("sent.new");
             // Without it some lines come twice after the end of an engine.
-            let _ = std::fs::write(&self.note, last.to_string());
+            let written = serde_json::to_vec(&sent).map(|text| std::fs::write(&fresh, text));
+            if matches!(written, Ok(Ok(()))) {
+                let _ = std::fs::rename(&fresh, &self.note);
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::os::unix::net::UnixDatagram;
+
     use super::*;
 
-    #[test]
-    fn addresses_of_syslog() {
-        for (text, wanted) in [
-            ("udp://h:1", Destination::Udp("h:1".to_owned())),
-            ("tcp://h", Destination::Tcp("h:514".to_owned())),
-            ("unix:///dev/x", Destination::Unix(PathBuf::from("/dev/x"))),
-        ] {
-            assert_eq!(address(text), wanted);
-        }
-        assert!(matches!(address(""), Destination::Unix(_)));
+    /// A log whose lines all have one time, and a syslog.
+    struct World {
+        place: tempfile::TempDir,
+        socket: UnixDatagram,
     }
 
-    #[test]
-    fn what_is_written() {
-        let mut target = LogTarget {
-            destination: Destination::Udp(String::new()),
-            tag: "web".to_owned(),
-            fields: vec![("CONTAINER_NAME".to_owned(), "web".to_owned())],
-            facility: 16,
-            format: Format::Local,
-        };
-        let own = std::process::id();
-        let text = |target: &LogTarget, line: &str| {
-            String::from_utf8(target.message(Stream::Stderr, 0, line)).expect("text")
-        };
-        assert_eq!(
-            text(&target, "a b"),
-            format!("<131>Jan  1 00:00:00 web[{own}]: a b\n")
-        );
-        target.format = Format::Rfc5424 { micro: true };
-        assert!(text(&target, "a b").starts_with("<131>1 1970-01-01T00:00:00.000000Z "));
-        target.destination = Destination::Journal;
-        assert!(text(&target, "a").starts_with("MESSAGE=a\nPRIORITY=3\n"));
-        let lines = target.message(Stream::Stdout, 0, "a\nb");
-        assert!(lines.starts_with(b"MESSAGE\n\x03\0\0\0\0\0\0\0a\nb\n"));
+    impl World {
+        fn new() -> Self {
+            let place = tempfile::tempdir().expect("a directory");
+            let socket = UnixDatagram::bind(place.path().join("socket")).expect("a socket");
+            socket.set_nonblocking(true).expect("set");
+            Self { place, socket }
+        }
+
+        fn path(&self) -> PathBuf {
+            self.place.path().join("json.log")
+        }
+
+        fn write(&self, words: &str, lines_before: &str) {
+            let mut options = std::fs::File::options();
+            let mut file = options
+                .append(true)
+                .create(true)
+                .open(self.path())
+                .expect("a file");
+            for word in words.split(' ') {
+                let time = "2026-01-01T00:00:01Z";
+                writeln!(file, r#"{{"log":"{word}\n","stream":"stdout","time":"{time}"}}"#).expect("written");
+            }
+            let flags = rustix::fs::XattrFlags::empty();
+            rustix::fs::fsetxattr(&file, "user.berth.lines", lines_before.as_bytes(), flags)
+                .expect("a file system with attributes");
+        }
+
+        /// What an engine sends that begins now, and ends without a word.
+        async fn sent(&self) -> String {
+            let target = LogTarget::to_socket(self.place.path().join("socket"));
+            let (_state, run) = watch::channel(RunState::default());
+            let forwarder = Forwarder::new("id", target, &self.path());
+            send_run(forwarder, &self.path(), run)
+                .await
+                .expect("the end of the run");
+            let (mut words, mut buffer) = (Vec::new(), [0; 256]);
+            while let Ok(length) = self.socket.recv(&mut buffer) {
+                let line = String::from_utf8_lossy(&buffer[..length]).trim_end().to_owned();
+                words.push(line.split_once("]: ").expect("a line of syslog").1.to_owned());
+            }
+            words.join(" ")
+        }
+    }
+
+    #[tokio::test]
+    async fn lines_of_one_time_go_on_where_the_last_engine_was() {
+        let world = World::new();
+        world.write("a b", "0");
+        assert_eq!(world.sent().await, "a b");
+        world.write("c d e", "0");
+        assert_eq!(world.sent().await, "c d e");
+        assert_eq!(world.sent().await, "");
+        // An earlier engine noted the time alone.
+        std::fs::write(world.path().with_extension("sent"), "1767225601000000000").expect("written");
+        assert_eq!(world.sent().await, "a b c d e");
+        // Three lines went with their file before anybody took them.
+        std::fs::remove_file(world.path()).expect("removed");
+        world.write("i", "8");
+        let missing = "berth: 3 lines are missing here: the log removed them before they were read";
+        assert_eq!(world.sent().await, format!("{missing} i"));
+        assert_eq!(world.sent().await, "");
     }
 }

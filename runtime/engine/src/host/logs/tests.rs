@@ -1,6 +1,7 @@
 //! Log files as text in, output as text out.
 
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 
 use berth_wire::docker::FrameDecoder;
 
@@ -33,16 +34,19 @@ fn sample() -> String {
         + &line("three\n", "stdout", 3)
 }
 
+fn open(path: &Path, options: LogOptions) -> LogReader {
+    let opened = LogReader::open(path, options.start(), options).expect("opened");
+    opened.expect("there")
+}
+
 fn shown(content: &str, options: LogOptions) -> String {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(content.as_bytes()).expect("written");
-    let mut reader = LogReader::open(file.path(), options)
-        .expect("opened")
-        .expect("there");
+    let mut reader = open(file.path(), options);
     let mut decoder = FrameDecoder::new();
     let mut text = String::new();
     while let Some(batch) = reader.next_batch().expect("a batch") {
-        decoder.push(&batch);
+        decoder.push(&batch.frames);
         while let Some(frame) = decoder.next_frame().expect("a frame") {
             text += &format!(
                 "{}:{}",
@@ -106,6 +110,31 @@ fn tail_of_a_long_file_crosses_blocks() {
     );
     assert_eq!(text.lines().count(), 3000);
     assert!(text.starts_with(&format!("1:{:040}", 2000)));
+}
+
+#[test]
+fn what_is_earlier_is_not_read() {
+    let mut file = tempfile::NamedTempFile::new().expect("a file");
+    for second in 0..50 {
+        let text = line(&format!("{second:040}\n"), "stdout", second).repeat(200);
+        file.write_all(text.as_bytes()).expect("written");
+    }
+    let length = file.as_file().metadata().expect("its length").len();
+    for (since, lines) in [(48, 400), (10, 8000), (0, 10_000), (50, 0)] {
+        let since = clock::parse_rfc3339(&format!("2026-01-01T00:00:{since:02}Z"));
+        let options = || LogOptions {
+            since,
+            ..everything()
+        };
+        let begins = open(file.path(), options()).files.place(0).expect("a place");
+        let read = length - begins.offset;
+        assert!(
+            read <= 3 * length * lines / 10_000 + 200_000,
+            "{read} bytes for {lines} lines"
+        );
+        let content = std::fs::read_to_string(file.path()).expect("the log");
+        assert_eq!(shown(&content, options()).lines().count() as u64, lines);
+    }
 }
 
 #[test]
@@ -231,18 +260,25 @@ impl Files {
         let options = LogOptions {
             tail,
             raw: true,
+            follow: true,
             ..everything()
         };
-        LogReader::open(&self.path(0), options)
-            .expect("opened")
-            .expect("there")
+        open(&self.path(0), options)
+    }
+
+    /// Notes, as a keeper does, how many lines there were before those of a file.
+    fn note(&self, number: usize, lines: u64) {
+        let lines = lines.to_string();
+        let flags = rustix::fs::XattrFlags::empty();
+        rustix::fs::setxattr(self.path(number), "user.berth.lines", lines.as_bytes(), flags)
+            .expect("a file system with attributes");
     }
 }
 
 fn rest(reader: &mut LogReader) -> String {
     let mut text = String::new();
     while let Some(batch) = reader.next_batch().expect("a batch") {
-        text.push_str(std::str::from_utf8(&batch).expect("text"));
+        text.push_str(std::str::from_utf8(&batch.frames).expect("text"));
     }
     text.trim_end().to_owned()
 }
@@ -303,4 +339,119 @@ fn a_reader_follows_through_renamed_and_emptied_files() {
         .expect("emptied");
     alone.write(0, "d");
     assert_eq!(rest(&mut reader), "d");
+}
+
+#[test]
+fn a_reader_that_is_no_follower_ends_with_the_files_that_were_there() {
+    let files = Files::new(&["b", "a"]);
+    let options = LogOptions {
+        raw: true,
+        ..everything()
+    };
+    let mut reader = open(&files.path(0), options);
+    files.rotate(2);
+    files.write(0, "c");
+    assert_eq!(rest(&mut reader), "a b");
+}
+
+#[test]
+fn a_name_that_is_free_while_files_are_renamed_hides_none() {
+    let files = Files::new(&["d", "c", "b", "a"]);
+    for number in [1, 0] {
+        std::fs::rename(files.path(number), files.path(9)).expect("renamed");
+        let wanted = ["a b c", "a b d"][number];
+        assert_eq!(rest(&mut files.reader(None)), wanted);
+        std::fs::rename(files.path(9), files.path(number)).expect("renamed");
+    }
+}
+
+#[tokio::test]
+async fn files_are_kept_for_a_follower_that_waits_for_its_client() {
+    /// More than what is on its way to a client that takes nothing, in files.
+    const FILES: usize = 20;
+    let files = Files::new(&["first"]);
+    let (_state, run) = watch::channel(RunState {
+        running: true,
+        ..RunState::default()
+    });
+    let options = LogOptions {
+        follow: true,
+        raw: true,
+        ..everything()
+    };
+    let mut output = read(files.path(0), options, run);
+    let mut wanted = "first ".to_owned();
+    let long = "x".repeat(READ_SIZE / 2);
+    for number in 0..FILES {
+        let word = format!("{number}{long}");
+        // Two files are kept, so it is gone soon.
+        files.rotate(1);
+        files.write(0, &word);
+        wanted += &format!("{word} ");
+        let own = std::fs::metadata(files.path(0)).expect("a file").ino();
+        // The follower needs a moment to see that there is another one.
+        let open = || {
+            let open = std::fs::read_dir("/proc/self/fd").expect("descriptors").flatten();
+            open.filter_map(|fd| std::fs::metadata(fd.path()).ok())
+                .any(|file| file.ino() == own)
+        };
+        let seen = async {
+            while !open() {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        };
+        let seen = tokio::time::timeout(std::time::Duration::from_secs(30), seen).await;
+        seen.expect("the follower opens the file");
+    }
+    let mut text = String::new();
+    while text.len() < wanted.len() {
+        let batch = output.recv().await.expect("a batch").expect("read");
+        text.push_str(std::str::from_utf8(&batch).expect("text"));
+    }
+    assert!(text == wanted, "{} of {} bytes", text.len(), wanted.len());
+}
+
+#[test]
+fn a_reader_that_was_overtaken_is_told_how_much_it_misses() {
+    let files = Files::new(&["a b c"]);
+    files.note(0, 100);
+    for tail in [None, Some(1)] {
+        let mut reader = files.reader(tail);
+        let read = ["a b c", "c"][usize::from(tail.is_some())];
+        assert_eq!(rest(&mut reader), read);
+        files.write(0, "d");
+        std::fs::remove_file(files.path(0)).expect("removed");
+        files.write(0, "x");
+        files.note(0, 111);
+        // The first one is still open; seven lines were between the two.
+        let told = "d berth: 7 lines are missing here: the log removed them before they were read\nx";
+        assert_eq!(rest(&mut reader), told);
+        std::fs::remove_file(files.path(0)).expect("removed");
+        files.write(0, "a b c");
+        files.note(0, 100);
+    }
+}
+
+#[test]
+fn what_is_kept_for_slow_readers_has_a_bound() {
+    let most = usize::try_from(held::MOST / held::LEAST).expect("a number");
+    let files = Files::new(&["first"]);
+    let mut reader = files.reader(None);
+    for number in 0..most + 10 {
+        std::fs::remove_file(files.path(0)).expect("removed");
+        files.write(0, &number.to_string());
+        reader.files.hold().expect("held");
+    }
+    let text = rest(&mut reader);
+    let (first, after) = text.split_once(" berth: ").expect("lines are missing");
+    let (missing, after) = after.split_once(" lines are missing here").expect("a number");
+    let (missing, kept) = (
+        missing.parse::<usize>().expect("a number"),
+        after.lines().nth(1).expect("more"),
+    );
+    assert_eq!((first, missing + kept.split(' ').count()), ("first", most + 10));
+    assert!(
+        missing >= 10 && kept.ends_with(&(most + 9).to_string()),
+        "{missing}"
+    );
 }

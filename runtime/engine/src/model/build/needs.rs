@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_images::{Dockerfile, Instruction, Keyword, expand, split_words};
 
 use super::stages::instruction_sources;
-use super::{Base, BuildFailure, BuildRequest, Stages};
+use super::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
 
 /// What the stages name that a target needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,12 +36,12 @@ impl BuildRequest {
         for index in &stages.needed {
             let stage = &stages.all[*index];
             if let Base::Image(name) = &stage.base {
-                needs.images.insert(name.clone());
+                needs.images.extend(self.image_of(name));
             }
             for instruction in &stage.instructions {
                 let sources = instruction_sources(instruction).into_iter();
                 let images = sources.filter(|from| stages.meant(from, *index).is_none());
-                needs.images.extend(images.map(ToOwned::to_owned));
+                needs.images.extend(images.filter_map(|name| self.image_of(name)));
                 let files = files(instruction, dockerfile.escape);
                 needs.files = needs.files.zip(files).map(|(mut all, files)| {
                     all.extend(files);
@@ -54,6 +54,15 @@ impl BuildRequest {
             }
         }
         Ok(needs)
+    }
+
+    /// The image that a name means; none if it is a folder.
+    fn image_of(&self, name: &str) -> Option<String> {
+        match self.context(name) {
+            Some(NamedContext::Image(image)) => Some(image.clone()),
+            Some(NamedContext::Folder(_)) => None,
+            None => Some(name.to_owned()),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_images::{Dockerfile, Instruction, Keyword, split_words};
+use berth_images::{Dockerfile, Instruction, Keyword, is_own_platform, split_words};
 
 use super::variables::is_predefined;
 use super::{BuildFailure, BuildRequest, Variables};
@@ -25,6 +25,8 @@ pub(crate) struct Stage {
     pub(crate) base: Base,
     pub(crate) from: Instruction,
     pub(crate) instructions: Vec<Instruction>,
+    /// A context has its name: that is taken, whatever its instructions are.
+    is_given: bool,
 }
 
 /// The stages that are needed.
@@ -45,15 +47,19 @@ impl Stages {
     pub(crate) fn new(dockerfile: &Dockerfile, request: &BuildRequest) -> Result<Self, BuildFailure> {
         let escape = dockerfile.escape;
         let file = &request.dockerfile;
-        let mut variables = Variables::new(&request.arguments);
+        let mut variables = Variables::new(&request.arguments, &request.target);
         let mut all: Vec<Stage> = Vec::new();
         let mut arguments = Vec::new();
         for instruction in &dockerfile.instructions {
             let failed = |reason: &str| BuildFailure::of(file, instruction, reason);
             match (instruction.keyword, all.last_mut()) {
                 (Keyword::From, _) => {
-                    let stage =
+                    let mut stage =
                         stage_of(instruction, &all, &variables, escape).map_err(|reason| failed(&reason))?;
+                    if let Some(name) = stage.name.clone().filter(|name| request.context(name).is_some()) {
+                        stage.base = Base::Image(name);
+                        stage.is_given = true;
+                    }
                     all.push(stage);
                 }
                 (Keyword::Arg, None) => {
@@ -63,14 +69,18 @@ impl Stages {
                     }
                     arguments.push(instruction.clone());
                 }
+                (_, Some(stage)) if stage.is_given => {}
                 (_, Some(stage)) => stage.instructions.push(instruction.clone()),
                 (_, None) => return Err(failed("no build stage in current context: FROM comes first")),
             }
         }
-        let last = all
-            .len()
-            .checked_sub(1)
-            .ok_or_else(|| BuildFailure::NoTarget("a stage, which FROM begins,".to_owned()))?;
+        let last = all.len().checked_sub(1).ok_or_else(|| {
+            let last = dockerfile.instructions.last();
+            last.map_or_else(
+                || BuildFailure::NoTarget(request.target.clone()),
+                |last| BuildFailure::of(file, last, "no stage follows: FROM is missing"),
+            )
+        })?;
         let wanted = if request.target.is_empty() {
             last
         } else {
@@ -137,19 +147,21 @@ fn stage_of(
         [image, word, name] if word.eq_ignore_ascii_case("as") => (image, Some((*name).to_owned())),
         _ => return Err("requires either one or three arguments: IMAGE [AS NAME]".to_owned()),
     };
+    if let Some(name) = name.as_ref().filter(|name| !is_name(name)) {
+        return Err(format!(
+            "invalid name for build stage: {name:?}: a letter comes first, then letters, digits, - _ and ."
+        ));
+    }
     if let Some((flag, _)) = instruction.flags.iter().find(|(flag, _)| flag != "platform") {
         return Err(format!("unknown flag: --{flag}"));
     }
     let platform = variables.expand_global(instruction.flag("platform").unwrap_or_default(), escape)?;
     let own = variables.expand_global("$TARGETPLATFORM", escape)?;
-    // A variant says how new the processor is; ours runs all that images have.
-    if !platform.is_empty()
-        && platform != "linux"
-        && !(platform == own || platform.starts_with(&format!("{own}/")))
-    {
+    if platform != own && !is_own_platform(&platform) {
         return Err(format!("only {own} can be built here, not {platform}"));
     }
-    let image = variables.expand_global(image, escape)?;
+    let image = split_words(image, &variables.global(), escape)?;
+    let image = image.into_iter().next().unwrap_or_default();
     let base = if image.is_empty() {
         return Err(format!(
             "base name ({}) should not be blank",
@@ -169,7 +181,21 @@ fn stage_of(
         base,
         from: instruction.clone(),
         instructions: Vec::new(),
+        is_given: false,
     })
+}
+
+/// Whether a stage may be called so.
+fn is_name(name: &str) -> bool {
+    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    name.starts_with(|letter: char| letter.is_ascii_alphabetic()) && name.chars().all(is_part)
+}
+
+/// What a stage leaves to those that begin with it.
+fn triggers(stage: &Stage) -> impl Iterator<Item = Instruction> {
+    let all = stage.instructions.iter();
+    let all = all.filter(|instruction| instruction.keyword == Keyword::OnBuild);
+    all.filter_map(|instruction| Dockerfile::parse_one(&instruction.arguments).ok())
 }
 
 /// A stage with all that it takes something from.
@@ -182,7 +208,9 @@ fn needed(all: &[Stage], wanted: usize) -> Vec<usize> {
             Base::Stage(base) => Some(base),
             Base::Scratch | Base::Image(_) => None,
         };
-        let others = stage.instructions.iter().flat_map(instruction_sources);
+        let triggers: Vec<Instruction> = base.iter().flat_map(|base| triggers(&all[*base])).collect();
+        let others = stage.instructions.iter().chain(&triggers);
+        let others = others.flat_map(instruction_sources);
         let others = others.filter_map(|text| find(&all[..index], text));
         for other in base.into_iter().chain(others) {
             if found.insert(other) {
@@ -227,7 +255,11 @@ mod tests {
         assert_eq!(all.all[0].base, Base::Image("app:1".to_owned()));
         assert_eq!(all.all[2].base, Base::Stage(0));
         assert_eq!(stages(SEVERAL, "BUILD").expect("stages").needed, [0]);
+        let quoted = stages("FROM \"alpine:3\" AS x", "").expect("stages");
+        assert_eq!(quoted.all[0].base, Base::Image("alpine:3".to_owned()));
         assert_eq!(stages(SEVERAL, "3").expect("stages").needed, [3]);
+        let text = "FROM a AS files\nFROM a AS parent\nONBUILD COPY --from=files /x /\nFROM parent";
+        assert_eq!(stages(text, "").expect("stages").needed, [0, 1, 2]);
     }
 
     #[test]
@@ -254,6 +286,16 @@ mod tests {
                 "Dockerfile:1: FROM: base name ($X) should not be blank",
             ),
             ("FROM --x a", "", "Dockerfile:1: FROM: unknown flag: --x"),
+            (
+                "ARG A=1\nARG B",
+                "",
+                "Dockerfile:2: ARG: no stage follows: FROM is missing",
+            ),
+            (
+                "FROM a AS 1st",
+                "",
+                "Dockerfile:1: FROM: invalid name for build stage: \"1st\": a letter comes first, then letters, digits, - _ and .",
+            ),
         ] {
             assert_eq!(stages(text, target).expect_err(text).to_string(), error);
         }

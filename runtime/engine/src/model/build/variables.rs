@@ -5,14 +5,10 @@ use std::collections::BTreeMap;
 use berth_images::{architecture, expand};
 
 /// Arguments that need no `ARG` to be seen by commands, and that change no image.
-const OF_PROXIES: [&str; 6] = [
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "FTP_PROXY",
-    "NO_PROXY",
-    "ALL_PROXY",
-    "SOURCE_DATE_EPOCH",
-];
+const OF_PROXIES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
+
+/// What a client may give to every build: the time that files of an image are to have.
+const TIME: &str = "SOURCE_DATE_EPOCH";
 
 /// The values of arguments at one point of a Dockerfile.
 #[derive(Debug, Clone, Default)]
@@ -26,8 +22,8 @@ pub(crate) struct Variables {
 }
 
 impl Variables {
-    /// In front of the first stage.
-    pub(crate) fn new(given: &BTreeMap<String, Option<String>>) -> Self {
+    /// In front of the first stage; `target` is the stage that the request names, if it names one.
+    pub(crate) fn new(given: &BTreeMap<String, Option<String>>, target: &str) -> Self {
         let arch = architecture();
         let platform = format!("linux/{arch}");
         let known = [
@@ -35,6 +31,7 @@ impl Variables {
             ("TARGETOS", "linux"),
             ("TARGETARCH", arch),
             ("TARGETVARIANT", ""),
+            ("TARGETSTAGE", if target.is_empty() { "default" } else { target }),
             ("BUILDPLATFORM", platform.as_str()),
             ("BUILDOS", "linux"),
             ("BUILDARCH", arch),
@@ -48,10 +45,10 @@ impl Variables {
         }
     }
 
-    /// At the beginning of a stage: only what it defines itself is seen.
-    pub(crate) fn of_stage(&self) -> Self {
+    /// At the beginning of a stage: it sees what it defines itself, and what the stage has that it begins with.
+    pub(crate) fn of_stage(&self, inherited: &[String]) -> Self {
         Self {
-            own: Vec::new(),
+            own: inherited.to_vec(),
             ..self.clone()
         }
     }
@@ -68,6 +65,15 @@ impl Variables {
         if let Some((name, value)) = self.value_of(word) {
             self.own.retain(|entry| !is_of(entry, &name));
             self.own.insert(0, format!("{name}={value}"));
+        }
+    }
+
+    /// Takes the words of an `ENV`: from there on the variable counts.
+    pub(crate) fn give_way(&mut self, words: &[String]) {
+        let has_pairs = words.first().is_some_and(|word| word.contains('='));
+        let names = words.iter().take(if has_pairs { words.len() } else { 1 });
+        for name in names.filter_map(|word| word.split('=').next()) {
+            self.own.retain(|entry| !is_of(entry, name));
         }
     }
 
@@ -95,18 +101,18 @@ impl Variables {
         global.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    /// What texts may name in this stage, besides the image's own variables.
+    /// What texts may name in this stage, before the image's own variables.
     pub(crate) fn own(&self) -> &[String] {
         &self.own
     }
 
-    /// What commands see, besides the image's own variables: these go before, and those of proxies need no definition.
+    /// What commands see before the image's own variables, and what only where these say nothing: proxies need no definition.
     pub(crate) fn of_commands(&self, env: &[String]) -> (Vec<String>, Vec<String>) {
         let is_free = |entry: &&String| {
             let name = entry.split('=').next().unwrap_or_default();
             !env.iter().any(|other| is_of(other, name))
         };
-        let mut defined: Vec<String> = self.own.iter().filter(is_free).cloned().collect();
+        let mut defined = self.own.clone();
         defined.sort();
         let is_of_proxies = |name: &str| OF_PROXIES.iter().any(|known| known.eq_ignore_ascii_case(name));
         let silent = self.given.iter().filter_map(|(name, value)| {
@@ -126,7 +132,8 @@ fn is_of(entry: &str, name: &str) -> bool {
 
 /// Whether an argument of the request has a meaning without an `ARG`.
 pub(crate) fn is_predefined(name: &str) -> bool {
-    OF_PROXIES.iter().any(|known| known.eq_ignore_ascii_case(name)) || name.starts_with("BUILDKIT_")
+    let is_of_proxies = OF_PROXIES.iter().any(|known| known.eq_ignore_ascii_case(name));
+    is_of_proxies || name == TIME || name.starts_with("BUILDKIT_")
 }
 
 #[cfg(test)]
@@ -137,7 +144,7 @@ mod tests {
     fn arguments_and_their_scopes() {
         let given = [("A", Some("given")), ("B", None), ("http_proxy", Some("p"))];
         let given = given.map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned)));
-        let mut variables = Variables::new(&given.into());
+        let mut variables = Variables::new(&given.into(), "");
         variables.define_global("A=default");
         variables.define_global("B=b");
         variables.define_global("NONE");
@@ -145,7 +152,7 @@ mod tests {
             variables.expand_global("$A-${B}-$NONE", '\\').as_deref(),
             Ok("given-b-")
         );
-        let mut stage = variables.of_stage();
+        let mut stage = variables.of_stage(&[]);
         assert!(stage.own().is_empty());
         for word in ["A", "B", "C=c", "NONE", "C=d"] {
             stage.define(word);
@@ -155,9 +162,14 @@ mod tests {
         assert_eq!(
             (defined, silent),
             (
-                vec!["A=given".to_owned(), "C=d".to_owned()],
+                vec!["A=given".to_owned(), "B=b".to_owned(), "C=d".to_owned()],
                 vec!["http_proxy=p".to_owned()]
             )
         );
+        stage.give_way(&["A=1".to_owned(), "B=".to_owned()]);
+        assert_eq!(stage.own(), ["C=d"]);
+        assert_eq!(variables.of_stage(stage.own()).own(), ["C=d"]);
+        stage.give_way(&["C".to_owned(), "x".to_owned()]);
+        assert!(stage.own().is_empty());
     }
 }

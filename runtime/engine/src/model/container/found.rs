@@ -15,6 +15,10 @@ use crate::model::registration::{InstanceState, RegisteredPort, Registration};
 /// How the names of variables begin that say how a container is to be found.
 const SERVICE_VARIABLES: &str = "SERVICE_";
 
+/// Ports of one container that are told of, in their order: each is a key in the store. Nobody looks up the others, which are those
+/// of a long range.
+const MOST_REGISTERED: usize = 4096;
+
 impl Container {
     /// Its health check, if it has one.
     pub(crate) fn check(&self) -> Option<Check> {
@@ -50,7 +54,7 @@ impl Container {
         OwnChecks::of_service(&settings, first, self.config.shell.as_deref())
     }
 
-    /// Where its ports answer on this host: the container's own address, or the host's own if it has the host's network.
+    /// Where the ports of its network answer on this host: its own address, or the host's own if it has the host's network.
     pub(crate) fn checked_address(&self) -> Option<IpAddr> {
         if self.host_config.network_mode == "host" {
             return Some(Ipv4Addr::LOCALHOST.into());
@@ -59,16 +63,25 @@ impl Container {
     }
 
     /// What the announcer is to know; none without a port, or when it neither runs nor is started again, or when it cannot be
-    /// reached from elsewhere.
-    pub(crate) fn registration(&self) -> Option<Registration> {
-        let address = self.address().map(|place| place.address);
+    /// reached from elsewhere. `owner` is the container whose network it has: itself, unless it has joined another one. There is
+    /// none when that network has ended.
+    pub(crate) fn registration(&self, owner: Option<&Self>) -> Option<Registration> {
+        let place = owner.and_then(Self::address);
+        let address = place
+            .filter(|_| self.run.damped.is_none())
+            .map(|place| place.address);
+        let is_cut_off = owner.is_none();
         let reachable = match self.run.status {
-            Status::Running => address.is_some() || self.host_config.network_mode == "host",
-            Status::Restarting => match self.spec.network {
-                Network::Bridge => !self.attachments.is_empty(),
+            Status::Running => {
+                is_cut_off
+                    || place.is_some()
+                    || owner.is_some_and(|owner| owner.spec.network == Network::Host)
+            }
+            Status::Restarting => owner.is_none_or(|owner| match owner.spec.network {
+                Network::Bridge => !owner.attachments.is_empty(),
                 Network::Host => true,
                 Network::None | Network::Joined => false,
-            },
+            }),
             Status::Created | Status::Exited | Status::Removing | Status::Dead => false,
         };
         if !reachable {
@@ -78,8 +91,9 @@ impl Container {
         if ports.is_empty() {
             return None;
         }
-        let endpoints = ports.into_iter().map(|(port, protocol)| {
-            let published = self.published(port, &protocol);
+        let endpoints = ports.into_iter().take(MOST_REGISTERED).map(|(port, protocol)| {
+            let published = owner.map(|owner| owner.published(port, &protocol));
+            let published = published.unwrap_or_default();
             let published = published
                 .first()
                 .map(|place| SocketAddr::new(place.host_ip, place.host_port).to_string());
@@ -90,7 +104,12 @@ impl Container {
                 published,
             }
         });
-        let (state, reason) = self.instance_state();
+        let (state, reason) = if is_cut_off && self.run.status == Status::Running {
+            let reason = "the container whose network it has has ended: restart this one, too";
+            (InstanceState::Unhealthy, reason.to_owned())
+        } else {
+            self.instance_state()
+        };
         Some(Registration {
             container_id: self.id.clone(),
             name: self.name.clone(),
@@ -108,6 +127,9 @@ impl Container {
     fn instance_state(&self) -> (InstanceState, String) {
         let run = &self.run;
         let health = run.health.as_ref();
+        if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
+            return (InstanceState::Unhealthy, damped.reason.clone());
+        }
         if run.status == Status::Restarting {
             let reason = format!("it ended with exit code {} and is started again", run.exit_code);
             return (InstanceState::Starting, reason);
@@ -118,12 +140,8 @@ impl Container {
         if run.paused {
             return (InstanceState::Paused, "its processes stand still".to_owned());
         }
-        let healthy = || match &run.damped {
-            Some(reason) => (InstanceState::Unhealthy, reason.clone()),
-            None => (InstanceState::Healthy, String::new()),
-        };
         match health.map(|health| (health.status, health.last_failure())) {
-            None | Some((HealthStatus::Healthy, _)) => healthy(),
+            None | Some((HealthStatus::Healthy, _)) => (InstanceState::Healthy, String::new()),
             Some((HealthStatus::Starting, None)) => (
                 InstanceState::Starting,
                 "its first health check is not over".to_owned(),
@@ -144,6 +162,10 @@ impl Container {
 
     fn state_since(&self) -> i64 {
         let run = &self.run;
+        // Whatever becomes of it meanwhile is no news.
+        if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
+            return damped.since;
+        }
         let began = if run.status == Status::Restarting {
             run.finished_at
         } else {

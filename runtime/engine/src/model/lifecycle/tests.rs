@@ -269,8 +269,10 @@ fn every_ticket_is_answered_once() {
         let mut open = std::collections::BTreeSet::new();
         let mut frosts = Vec::new();
         for ticket in 0..40 {
-            let input = match random.u8(..13) {
-                0 | 1 => Input::Start(ticket),
+            let input = match random.u8(..14) {
+                0 => Input::Start(ticket),
+                1 => Input::StartByPolicy(ticket),
+                13 => Input::Stuck,
                 2 => Input::Stop {
                     ticket,
                     signal: TERM,
@@ -323,6 +325,7 @@ fn every_ticket_is_answered_once() {
 fn is_request(input: &Input) -> bool {
     match input {
         Input::Start(_)
+        | Input::StartByPolicy(_)
         | Input::Stop { .. }
         | Input::Restart { .. }
         | Input::Kill { .. }
@@ -334,6 +337,7 @@ fn is_request(input: &Input) -> bool {
         | Input::Launched
         | Input::LaunchFailed
         | Input::Exited
+        | Input::Stuck
         | Input::GraceOver(_)
         | Input::Cleaned
         | Input::RestartDue(_)
@@ -404,16 +408,80 @@ fn a_policy_starts_it_again_until_somebody_stops_it() {
         &[Effect::Settle, Effect::Emit(LifeEvent::Stopped), done(3)],
     );
     check(&mut life, Input::RestartDue(2), &[]);
-    // A start by hand begins a new series; one that fails by itself is not tried again.
+    // A start by hand begins a new series.
     life.step(Input::Start(4));
     life.step(Input::Launched);
     life.step(Input::Exited);
     check(&mut life, Input::Cleaned, &[wait(3, 100)]);
-    life.step(Input::RestartDue(3));
-    check(&mut life, Input::LaunchFailed, &[Effect::Settle]);
     life.step(Input::Start(5));
     life.step(Input::Launched);
     life.step(Input::Kill { ticket: 6, signal: 9 });
     life.step(Input::Exited);
     check(&mut life, Input::Cleaned, &[]);
+}
+
+#[test]
+fn a_signal_between_two_runs_ends_the_series() {
+    let kill = |ticket, signal| Input::Kill { ticket, signal };
+    let ended = || {
+        let mut life = Lifecycle::idle(false).with_policy(Policy::Always, 0);
+        life.step(Input::Start(1));
+        life.step(Input::Launched);
+        life.step(Input::Exited);
+        life
+    };
+    let mut life = ended();
+    check(&mut life, kill(2, 1), &[Effect::Settle]);
+    check(&mut life, Input::Cleaned, &[done(2)]);
+    assert_eq!(life.phase(), Phase::Idle);
+    let mut life = ended();
+    life.step(Input::Cleaned);
+    check(&mut life, kill(2, SIGKILL), &[Effect::Settle, done(2)]);
+    check(&mut life, Input::RestartDue(1), &[]);
+    // The next run has begun to start.
+    let mut life = ended();
+    life.step(Input::Cleaned);
+    life.step(Input::RestartDue(1));
+    check(&mut life, kill(2, SIGKILL), &[]);
+    let signalled = [Effect::Emit(LifeEvent::Started), Effect::Signal(SIGKILL)];
+    check(&mut life, Input::Launched, &signalled);
+    life.step(Input::Exited);
+    check(&mut life, Input::Cleaned, &[done(2)]);
+    assert_eq!(life.phase(), Phase::Idle);
+}
+
+#[test]
+fn a_start_that_fails_is_tried_again_unless_somebody_asked_for_it() {
+    let wait = |number, milliseconds| Effect::ArmRestart { number, milliseconds };
+    let failed = |ticket| Effect::Outcome(ticket, Outcome::LaunchFailed);
+    let mut life = Lifecycle::idle(false).with_policy(Policy::Always, 0);
+    life.step(Input::Start(1));
+    check(&mut life, Input::LaunchFailed, &[failed(1)]);
+    // With the engine.
+    life.step(Input::StartByPolicy(2));
+    check(&mut life, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
+    life.step(Input::RestartDue(1));
+    check(&mut life, Input::LaunchFailed, &[wait(2, 200)]);
+    life.step(Input::RestartDue(2));
+    life.step(Input::Launched);
+    // A restart of what ran.
+    let restart = Input::Restart {
+        ticket: 3,
+        signal: TERM,
+        grace: Grace::Endless,
+    };
+    life.step(restart);
+    life.step(Input::Exited);
+    life.step(Input::Cleaned);
+    check(&mut life, Input::LaunchFailed, &[wait(3, 100), failed(3)]);
+    // Somebody stops it while it is being started.
+    life.step(Input::RestartDue(3));
+    let stop = Input::Stop {
+        ticket: 4,
+        signal: TERM,
+        grace: Grace::Endless,
+    };
+    life.step(stop);
+    check(&mut life, Input::LaunchFailed, &[Effect::Settle, done(4)]);
+    assert_eq!(life.phase(), Phase::Idle);
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use berth_wire::docker::{CreateRequest, EndpointSettings};
 
-use super::{Network, Networks, masked6};
+use super::{Network, Networks, masked6, pseudo};
 use crate::model::attachments::{Attachment, BRIDGE, TargetAlias};
 use crate::model::network_failure::NetworkFailure;
 
@@ -16,6 +16,18 @@ const LONGEST_NAME: usize = 253;
 
 /// Options of Docker's driver that mean something: ignoring them would be wrong.
 const OPTIONS: &str = "com.docker.network.endpoint.";
+
+/// Has a request call the networks `host` and `none` by their names: it may know them by the ids that lists print.
+pub(crate) fn name_predefined(request: &mut CreateRequest) {
+    let Some((name, _)) = pseudo(&request.host_config.network_mode) else {
+        return;
+    };
+    let mode = std::mem::replace(&mut request.host_config.network_mode, name.to_owned());
+    let endpoints = &mut request.networking_config.endpoints_config;
+    if let Some(settings) = endpoints.remove(&mode) {
+        endpoints.insert(name.to_owned(), settings);
+    }
+}
 
 /// The networks of a create request, that of its mode first. A network that is not there is an error only when the
 /// container starts.

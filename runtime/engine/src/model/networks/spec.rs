@@ -173,11 +173,15 @@ impl Options {
                         return Err(invalid("not a number of bytes from 68 to 65535").into());
                     }
                 }
+                super::HOST_BINDING if value.parse::<Ipv4Addr>().is_err() => {
+                    return Err(invalid("not an IPv4 address").into());
+                }
+                super::HOST_BINDING => {}
                 // Labels for the driver's own messages, as Compose writes them.
                 key if key.starts_with("com.docker.network.bridge.")
                     || key.starts_with("com.docker.network.driver.") =>
                 {
-                    return Err(NetworkFailure::Refused("not supported: an option of the bridge driver other than name, enable_ip_masquerade, enable_icc and mtu").into());
+                    return Err(NetworkFailure::Refused("not supported: an option of the bridge driver other than name, enable_ip_masquerade, enable_icc, host_binding_ipv4 and mtu").into());
                 }
                 _ => {}
             }

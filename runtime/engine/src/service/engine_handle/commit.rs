@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
-use berth_wire::docker::{ContainerConfig, ImageConfig};
+use berth_wire::docker::{ContainerConfig, CreateRequest, ImageConfig};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Containers, EngineHandle};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 use crate::model::inputs::Change;
+use crate::model::merge;
 
 /// What image is to be made of a container.
 #[derive(Debug, Clone, Default)]
 pub struct Commit {
     /// Its name, if it gets one.
     pub name: Option<String>,
-    /// What goes before the container's own configuration, as far as it says something: a document of that form.
+    /// What is added to the container's own configuration, and goes before it: a document of that form.
     pub config: Value,
     /// Instructions, as in a Dockerfile.
     pub changes: Vec<String>,
@@ -97,39 +99,82 @@ async fn make(
     Ok(made.await?.id)
 }
 
-/// What containers of the image take over: the container's own configuration, and what the request says instead.
+/// What containers of the image take over: what the request says, completed from the container's own configuration as a
+/// container is from its image's.
 fn merged(config: &ContainerConfig, own: &Value) -> Result<ImageConfig, Failure> {
-    let mut document = serde_json::to_value(config)?;
-    let says_something = |value: &Value| match value {
-        Value::Null | Value::Bool(false) => false,
-        Value::String(text) => !text.is_empty(),
-        Value::Array(list) => !list.is_empty(),
-        Value::Object(object) => !object.is_empty(),
-        Value::Bool(true) | Value::Number(_) => true,
+    let own = if own.is_null() {
+        ContainerConfig::default()
+    } else {
+        ContainerConfig::deserialize(own)?
     };
-    if let (Some(document), Value::Object(own)) = (document.as_object_mut(), own) {
-        for (key, value) in own.iter().filter(|(_, value)| says_something(value)) {
-            document.insert(key.clone(), value.clone());
-        }
-    }
-    Ok(serde_json::from_value(document)?)
+    let mut container = image_config(config)?;
+    let (shell, triggers) = (own.shell.clone(), own.on_build.clone());
+    let request = CreateRequest {
+        config: own,
+        ..CreateRequest::default()
+    };
+    let mut merged = image_config(&merge::config(&request, &container, ""))?;
+    merged.shell = shell.or_else(|| container.shell.take());
+    merged.on_build = triggers.or_else(|| container.on_build.take());
+    Ok(merged)
+}
+
+/// The part of a container's configuration that an image can have.
+fn image_config(config: &ContainerConfig) -> Result<ImageConfig, Failure> {
+    Ok(serde_json::from_value(serde_json::to_value(config)?)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn of(own: &str) -> ImageConfig {
+        let config: ContainerConfig = serde_json::from_str(
+            r#"{"Env":["A=1","Q=1"],"Cmd":["x"],"Entrypoint":["/bin/sh"],"User":"me","Image":"app","Tty":true,
+                "Labels":{"l":"1"},"ExposedPorts":{"5/tcp":{}},"Volumes":{"/v":{}},"Shell":["/bin/ash","-c"]}"#,
+        )
+        .expect("a configuration");
+        merged(&config, &serde_json::from_str(own).expect("a value")).expect("merged")
+    }
+
     #[test]
-    fn what_the_request_says_goes_before() {
-        let config: ContainerConfig =
-            serde_json::from_str(r#"{"Env":["A=1"],"Cmd":["x"],"User":"me","Image":"app","Tty":true}"#)
-                .expect("one");
-        let own = serde_json::from_str(r#"{"Cmd":["y","z"],"User":"","Env":null}"#).expect("a value");
-        let merged = merged(&config, &own).expect("merged");
-        assert_eq!(merged.cmd.expect("words").0, ["y", "z"]);
-        assert_eq!(
-            (merged.user.as_str(), merged.env.as_slice()),
-            ("me", &["A=1".to_owned()][..])
+    fn what_the_request_says_is_added_to_the_containers_configuration() {
+        for nothing in ["null", "{}", r#"{"User":"","Env":null,"Labels":null,"Cmd":[]}"#] {
+            let config = of(nothing);
+            assert_eq!(config.env, ["A=1", "Q=1"], "{nothing}");
+            assert_eq!(config.cmd.expect("words").0, ["x"], "{nothing}");
+            assert_eq!(config.entrypoint.expect("words").0, ["/bin/sh"], "{nothing}");
+            assert_eq!(config.shell.expect("words"), ["/bin/ash", "-c"], "{nothing}");
+            assert_eq!(
+                (config.user.as_str(), config.labels.len()),
+                ("me", 1),
+                "{nothing}"
+            );
+        }
+        let config = of(
+            r#"{"Env":["A=b"],"Cmd":["y"],"Labels":{"z":"1"},"ExposedPorts":{"6/tcp":{}},"Volumes":{"/w":{}}}"#,
         );
+        assert_eq!(config.env, ["A=b", "Q=1"]);
+        assert_eq!(config.cmd.expect("words").0, ["y"]);
+        assert_eq!(
+            (
+                config.labels.len(),
+                config.exposed_ports.len(),
+                config.volumes.len()
+            ),
+            (2, 2, 2)
+        );
+    }
+
+    #[test]
+    fn an_empty_entry_point_takes_the_containers_away() {
+        let config = of(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
+        assert!(config.entrypoint.is_none_or(|words| words.0.is_empty()));
+        assert_eq!(config.cmd.expect("words").0, ["echo"]);
+    }
+
+    #[test]
+    fn an_entry_point_of_its_own_has_arguments_of_its_own() {
+        assert!(of(r#"{"Entrypoint":["/app"]}"#).cmd.is_none());
     }
 }

@@ -8,15 +8,16 @@ use std::time::Duration;
 use berth_exec::{Attach, ExecError, Usage};
 use berth_wire::docker::{CreateRequest, HostConfig};
 use bytes::Bytes;
-use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
 use super::EngineHandle;
 use crate::host::actions::{NO_IO_WEIGHT, NO_KERNEL_MEMORY};
+use crate::host::attached::Attached;
 use crate::host::directories::Paths;
 use crate::host::logs::{self, LogOptions};
 use crate::host::proc;
 use crate::host::stats::Sample;
+use crate::model::build::STEP_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
@@ -72,13 +73,33 @@ impl Containers<'_> {
         let _under_way = self.0.actions.shared.starts.begin();
         let _gate = self.0.gate.read().await;
         let image = self.0.actions.image(&request.config.image).await?;
+        let asked = &request.config.working_dir;
+        let begins_elsewhere = !["", "/", &image.config.working_dir].contains(&asked.as_str())
+            && !request.config.labels.contains_key(STEP_LABEL);
         let wish = CreateSpec {
             request,
             name,
             image_id: image.id,
             image: image.config,
         };
-        self.0.handle.create(wish).await
+        let created = self.0.handle.create(wish).await?;
+        if begins_elsewhere {
+            let container = self.find(&created.id).await?.container;
+            match self.0.actions.make_working_dir(container).await {
+                Err(refusal @ Failure::Launch(_)) => {
+                    let removal = Change::Remove {
+                        force: false,
+                        volumes: true,
+                    };
+                    drop(self.change(&created.id, removal).await);
+                    return Err(refusal);
+                }
+                // The start makes it, or says why not.
+                Err(error) => tracing::debug!(container = created.id, %error, "no working directory yet"),
+                Ok(()) => {}
+            }
+        }
+        Ok(created)
     }
 
     /// Starts one; false when it ran already.
@@ -229,7 +250,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// When it does not run.
-    pub async fn attach(self, id: &str, attach: Attach) -> Result<UnixStream, Failure> {
+    pub async fn attach(self, id: &str, attach: Attach) -> Result<Attached, Failure> {
         self.0.actions.attach(id, attach).await
     }
 

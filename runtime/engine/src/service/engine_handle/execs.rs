@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use berth_exec::Attach;
 use berth_wire::docker::{ExecConfig, ExecStart};
-use tokio::net::UnixStream;
 
 use super::EngineHandle;
+use crate::host::attached::Attached;
 use crate::model::error::Failure;
 use crate::model::execs::FoundExec;
 use crate::model::inputs::Begun;
@@ -83,7 +83,7 @@ impl BegunExec {
     ///
     /// # Errors
     /// When the keeper refuses; the exec has ended then.
-    pub async fn attach(&self, raw: bool) -> Result<UnixStream, Failure> {
+    pub async fn attach(&self, raw: bool) -> Result<Attached, Failure> {
         let exec = &self.begun.found.exec;
         let config = &exec.config;
         let attach = Attach {

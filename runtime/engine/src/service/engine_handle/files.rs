@@ -12,6 +12,7 @@ use berth_wire::docker::PathStat;
 
 use super::{Containers, EngineHandle};
 use crate::host::archive::HeldContainer;
+use crate::host::transfers::{Patience, TransferPlaces};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
@@ -82,6 +83,12 @@ impl Files {
         &self.looked.container
     }
 
+    /// How long a client may pause in the middle of an archive of them.
+    #[must_use]
+    pub fn patience(&self, places: &TransferPlaces) -> Patience {
+        places.patience_with(Arc::downgrade(&self.looked.view))
+    }
+
     /// What is at a path.
     ///
     /// # Errors
@@ -132,7 +139,7 @@ impl Files {
     ///
     /// # Errors
     /// When the disk refuses.
-    pub(super) async fn make_directories(&self, paths: Vec<String>) -> Result<(), Failure> {
+    pub(crate) async fn make_directories(&self, paths: Vec<String>) -> Result<(), Failure> {
         let files = self.clone();
         let make = move || {
             let actions = &files.engine.actions;

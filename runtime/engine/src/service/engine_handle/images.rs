@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use berth_images::{
-    History, Image, ImageError, ImageStore, ImageUser, KeptByBuilds, Manner, Removal, Removed,
+    History, Image, ImageError, ImageStore, ImageUser, KeptByBuilds, Limits, PackMode, Removal, Removed,
 };
 use berth_wire::docker::DiskCache;
+use berth_wire::oci::Platform;
 use tokio::sync::RwLockWriteGuard;
 
 use super::EngineHandle;
@@ -24,9 +26,22 @@ const BY_FORCE: Removal = Removal {
     keep_parents: true,
 };
 
+/// What becomes of an archive that is imported.
+#[derive(Debug, Clone, Default)]
+pub struct Import {
+    /// What the image is called.
+    pub name: Option<String>,
+    /// Instructions of a Dockerfile that change its configuration.
+    pub changes: Vec<String>,
+    /// What is said about it.
+    pub message: String,
+    /// What it is for; this machine, unless that is said.
+    pub platform: Platform,
+}
+
 /// The images of an engine.
 #[derive(Debug, Clone, Copy)]
-pub struct Images<'a>(pub(super) &'a EngineHandle);
+pub struct Images<'a>(pub(crate) &'a EngineHandle);
 
 impl Images<'_> {
     /// All of them.
@@ -65,6 +80,20 @@ impl Images<'_> {
             .await
     }
 
+    /// When one was given a name last, in nanoseconds since 1970; 0 for one without a name.
+    ///
+    /// # Errors
+    /// When there is no such image.
+    pub async fn named_at(self, reference: &str) -> Result<i64, Failure> {
+        let reference = reference.to_owned();
+        let named = self
+            .0
+            .actions
+            .with_images(move |images| images.named_at(&reference));
+        let since = named.await?.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
+    }
+
     /// Which image every name means.
     ///
     /// # Errors
@@ -101,24 +130,32 @@ impl Images<'_> {
     ///
     /// # Errors
     /// When the archive is none, an instruction is not understood, or the disk refuses.
-    pub async fn import(
-        self,
-        archive: impl Read + Send + 'static,
-        name: Option<String>,
-        changes: Vec<String>,
-        message: String,
-    ) -> Result<Image, Failure> {
-        let own = name.clone();
-        let imported = self
-            .0
-            .actions
-            .with_images_aside(move |images| images.import(archive, own.as_deref(), &changes, &message));
+    pub async fn import(self, archive: impl Read + Send + 'static, wanted: Import) -> Result<Image, Failure> {
+        let name = wanted.name.clone();
+        let imported = self.0.actions.with_images_aside(move |images| {
+            let Import {
+                name,
+                changes,
+                message,
+                platform,
+            } = wanted;
+            images.import_for(&platform, archive, (name.as_deref(), &changes, &message))
+        });
         let image = imported.await?;
         if let Some(name) = &name {
             self.tell("tag", &image.id, name);
         }
         self.tell("import", &image.id, &image.id);
         Ok(image)
+    }
+
+    /// The same with an archive of a web server.
+    ///
+    /// # Errors
+    /// When the server does not have it, and as above.
+    pub async fn import_url(self, url: &str, wanted: Import) -> Result<Image, Failure> {
+        let file = self.0.registries().file(url, Limits::default().bytes).await?;
+        self.import(file.into_reader(), wanted).await
     }
 
     /// Gives one a further name.
@@ -237,7 +274,7 @@ impl Images<'_> {
         let writing = self.0.actions.blocking(move || {
             let root = actions.draft_root(&draft, place.path())?;
             if let Some(directory) = root.directory(Path::new("/"))? {
-                let manner = Manner::OneFileSystem;
+                let manner = PackMode::OneFileSystem;
                 berth_images::pack_directory(directory, b"", manner, &[], None, &mut writer)?;
             }
             berth_images::end_archive(&mut writer)?;
@@ -272,8 +309,14 @@ impl Images<'_> {
         }
     }
 
-    pub(super) fn tell(self, action: &str, id: &str, name: &str) {
-        self.0.tell("image", action, id, &[("name", name)]);
+    pub(crate) fn tell(self, action: &str, id: &str, name: &str) {
+        // As docker shows names: newer clients send them with their registry.
+        let short = name.strip_prefix("docker.io/").unwrap_or(name);
+        let short = short
+            .strip_prefix("library/")
+            .filter(|_| short != name)
+            .unwrap_or(short);
+        self.0.tell("image", action, id, &[("name", short)]);
     }
 }
 

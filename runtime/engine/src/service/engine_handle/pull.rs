@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_images::{ImageStore, Incoming, Reference, architecture};
+use berth_images::{ImageStore, Incoming, Reference, architecture, is_own_platform};
 use berth_registry::{Credentials, RegistryError, RegistryErrorKind, Repository};
 use berth_wire::oci::{Descriptor, Index};
 use futures_util::future::try_join_all;
@@ -57,6 +57,22 @@ pub enum PullEvent {
 /// Who hears of it; once nobody does, the pull ends.
 type Hearer = mpsc::Sender<PullEvent>;
 
+/// The manifest of the image for this host's processor: that which was fetched, or one that it lists.
+async fn manifest_for_host(
+    repository: &Repository,
+    name: &Reference,
+    fetched: Vec<u8>,
+) -> Result<Vec<u8>, Failure> {
+    let index: Index = serde_json::from_slice(&fetched).unwrap_or_default();
+    if index.manifests.is_empty() {
+        return Ok(fetched);
+    }
+    let own = index.for_platform(architecture());
+    let own = own.ok_or_else(|| berth_images::ImageError::OtherPlatform(architecture().to_owned()))?;
+    let own = repository.manifest(&own.digest).await;
+    Ok(own.map_err(|error| refused(name, &error))?.bytes.to_vec())
+}
+
 impl Images<'_> {
     /// Gets images from their registry. What is there is not fetched again; an image is there as a whole or not at all.
     ///
@@ -99,7 +115,13 @@ impl Images<'_> {
         };
         if let Some(described) = described {
             let known = name.with_digest(&described.digest);
-            if self.find(&known.to_string()).await.is_ok() {
+            let text = known.to_string();
+            // One that has lost a layer gets it again.
+            let whole = self
+                .0
+                .actions
+                .with_images(move |images| images.resolve_whole(&text));
+            if whole.await.is_ok() {
                 tell_or_stop(events, begun).await?;
                 return self.name_pulled(name, &known, events).await;
             }
@@ -110,17 +132,8 @@ impl Images<'_> {
             .map_err(|error| refused(name, &error))?;
         tell_or_stop(events, begun).await?;
         let known = name.with_digest(&fetched.descriptor.digest);
-        let index: Index = serde_json::from_slice(&fetched.bytes).unwrap_or_default();
-        let manifest = if index.manifests.is_empty() {
-            fetched.bytes
-        } else {
-            let own = index.for_platform(architecture());
-            let own =
-                own.ok_or_else(|| berth_images::ImageError::OtherPlatform(architecture().to_owned()))?;
-            let own = repository.manifest(&own.digest).await;
-            own.map_err(|error| refused(name, &error))?.bytes
-        };
-        let incoming = self.expected(repository, name, manifest.to_vec()).await?;
+        let manifest = manifest_for_host(repository, name, fetched.bytes.to_vec()).await?;
+        let incoming = self.expected(repository, name, manifest).await?;
         let taken = self.take_layers(repository, &incoming, events).await;
         let tag = name.tag().is_some().then(|| name.clone());
         let is_new = match &tag {
@@ -282,14 +295,7 @@ async fn follow(digest: &str, job: &LayerJob, events: &Hearer) -> Result<(), Fai
 
 /// Only images for this machine run here.
 fn check_platform(platform: &str) -> Result<(), Failure> {
-    let mut parts = platform.split('/');
-    let (system, processor) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let is_own = match (system, processor) {
-        ("", _) => true,
-        (one, "") => one == "linux" || one == architecture(),
-        (system, processor) => system == "linux" && processor == architecture(),
-    };
-    if is_own {
+    if is_own_platform(platform) {
         return Ok(());
     }
     Err(Failure::Registry {
@@ -325,25 +331,4 @@ pub(super) fn refused(name: &Reference, error: &RegistryError) -> Failure {
         kind
     };
     Failure::Registry { message, kind }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn platforms_of_others_are_refused() {
-        for own in [
-            "",
-            "linux",
-            architecture(),
-            &format!("linux/{}", architecture()),
-            &format!("linux/{}/v8", architecture()),
-        ] {
-            check_platform(own).unwrap();
-        }
-        for other in ["windows", "windows/amd64", "linux/s390x", "s390x"] {
-            check_platform(other).unwrap_err();
-        }
-    }
 }

@@ -11,6 +11,8 @@ use crate::model::error::Failure;
 pub enum Condition {
     /// It does not run.
     NotRunning,
+    /// It does not run, or does so anew.
+    RunOver,
     /// A run ends from now on.
     NextExit,
     /// It is gone.
@@ -51,6 +53,7 @@ impl Waiting {
             let state = self.run.borrow_and_update().clone();
             let over = match self.condition {
                 Condition::NotRunning => !state.running,
+                Condition::RunOver => !state.running || state.exits > self.exits,
                 Condition::NextExit => state.exits > self.exits,
                 Condition::Removed => state.removed,
             };
@@ -88,6 +91,12 @@ mod tests {
             running: true,
             ..RunState::default()
         });
+        let run_over = waiting(Condition::RunOver);
+        sender.send_replace(RunState {
+            running: true,
+            ..ended(3)
+        });
+        assert_eq!(run_over.await, Some(3));
         sender.send_replace(ended(3));
         assert_eq!(next.await.expect("joined"), Some(3));
         sender.send_modify(|state| state.removed = true);

@@ -10,10 +10,11 @@ use crate::model::container::{Container, Run};
 use crate::model::error::Failure;
 use crate::model::inputs::{CreateSpec, Created, Found};
 use crate::model::names::{LookupError, id_from, is_valid};
+use crate::model::networks::name_predefined;
 use crate::model::{clock, drain};
 
 impl EventLoop {
-    pub(super) fn create(&mut self, spec: CreateSpec) -> Result<Created, Failure> {
+    pub(super) fn create(&mut self, mut spec: CreateSpec) -> Result<Created, Failure> {
         if self.closed {
             return Err(Failure::Stopping);
         }
@@ -25,6 +26,7 @@ impl EventLoop {
                 .names
                 .choose(u64::from_le_bytes(random[..8].try_into().unwrap_or_default())),
         };
+        name_predefined(&mut spec.request);
         let given = self.given(&spec.request)?;
         let mut resolved = self
             .actions
@@ -50,6 +52,9 @@ impl EventLoop {
         };
         for wrong in container.service_checks().1 {
             tracing::warn!(container = name, error = %wrong, "a check of the container's service is left out");
+        }
+        for warning in &resolved.warnings {
+            tracing::warn!(container = name, "{warning}");
         }
         self.records.offer(&container)?;
         // After its record: a volume without a name that no record tells of would stay for ever.

@@ -20,7 +20,7 @@ impl EventLoop {
         if entry.life.phase() != Phase::Running || entry.life.is_frozen() {
             return request;
         }
-        let registration = container.registration();
+        let registration = self.registration(container);
         let has_time = drain::time(&container.config.labels).is_ok_and(|time| !time.is_zero());
         let is_found = registration.as_ref().is_some_and(Registration::is_found);
         let waits_for_keys = stops && is_found && self.confirmed.borrow().is_some();

@@ -9,6 +9,7 @@ use berth_wire::docker::{ExecConfig, ExecStart, Words};
 use super::EventLoop;
 use crate::host::actions::DueProbe;
 use crate::model::checks::Probe;
+use crate::model::container::{Container, Damped};
 use crate::model::health::{HealthStatus, ProbeResult};
 use crate::model::lifecycle::Phase;
 use crate::model::{clock, damping};
@@ -76,7 +77,10 @@ impl EventLoop {
 
     fn begin_probe(&mut self, id: &str, probe: Probe) -> DueProbe {
         let container = Arc::clone(&self.containers[id].container);
-        let at = |port: u16| Some(SocketAddr::new(container.checked_address()?, port));
+        let address = self
+            .network_owner(&container)
+            .and_then(Container::checked_address);
+        let at = |port: u16| Some(SocketAddr::new(address?, port));
         let no_address = || DueProbe::Refused("the container has no address of its own".to_owned());
         match probe {
             Probe::Connect(port) => at(port).map_or_else(no_address, DueProbe::Connect),
@@ -91,7 +95,7 @@ impl EventLoop {
             },
             Probe::Run { command, port } => {
                 let env = port.map(|port| {
-                    let address = container.checked_address().map(|address| address.to_string());
+                    let address = address.map(|address| address.to_string());
                     vec![
                         format!("SERVICE_IP={}", address.unwrap_or_default()),
                         format!("SERVICE_PORT={port}"),
@@ -158,15 +162,40 @@ impl EventLoop {
             return;
         };
         let until = clock::render_zulu(clock::nanos(SystemTime::now() + rest), false);
-        let reason = damping::reason(&until);
-        tracing::warn!(container = id, reason, "not found for a while");
-        self.note(id, |container| container.run.damped = Some(reason));
+        self.keep_out(id, damping::reason(&until));
         self.actions.arm_damping(id, rest);
     }
 
+    fn keep_out(&mut self, id: &str, reason: String) {
+        tracing::warn!(container = id, reason, "not found for a while");
+        let since = clock::now();
+        self.note(id, |container| {
+            container.run.damped = Some(Damped { reason, since });
+        });
+    }
+
+    /// It ends by itself and is started again; once too often, and it stays out until a run lasts.
+    pub(super) fn damp_ends(&mut self, id: &str) {
+        let entry = self.containers.get_mut(id);
+        if let Some(rest) = entry.and_then(|entry| entry.ends.changed(Instant::now())) {
+            self.keep_out(id, damping::reason_of_ends(rest));
+        }
+    }
+
+    /// A run begins: the time that it has to last counts from now.
+    pub(super) fn begin_rest(&mut self, id: &str) {
+        let entry = self.containers.get_mut(id);
+        if let Some(rest) = entry.and_then(|entry| entry.ends.begin_again(Instant::now())) {
+            self.actions.arm_damping(id, rest);
+        }
+    }
+
     pub(super) fn damping_over(&mut self, id: &str) {
-        let entry = self.containers.get(id);
-        if entry.is_some_and(|entry| entry.damping.is_over(Instant::now())) {
+        let (entry, now) = (self.containers.get(id), Instant::now());
+        let is_over = |entry: &super::Entry| {
+            entry.container.run.damped.is_some() && entry.damping.is_over(now) && entry.ends.is_over(now)
+        };
+        if entry.is_some_and(is_over) {
             self.note(id, |container| {
                 container.run.damped = None;
                 container.run.state_since = clock::now();

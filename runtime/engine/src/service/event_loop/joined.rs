@@ -50,7 +50,7 @@ impl EventLoop {
         if self.actions.shared.facts.selinux.is_none() {
             return;
         }
-        for (id, entry) in &self.containers {
+        for (id, entry) in self.containers.iter() {
             if let Some(labels) = &entry.container.spec.labels {
                 given.labels.insert(id.clone(), labels.process.clone());
                 given.levels.extend(berth_plan::level_of(&labels.mount));

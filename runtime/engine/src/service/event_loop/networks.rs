@@ -14,7 +14,7 @@ use crate::model::error::Failure;
 use crate::model::inputs::{NetworkCommand, NetworkInput, NetworkRow, NetworkView, Reply};
 use crate::model::lifecycle::Phase;
 use crate::model::network_failure::NetworkFailure;
-use crate::model::networks::{Network, NetworkSpec, PSEUDO, Stage, attachments, understand};
+use crate::model::networks::{Network, NetworkSpec, Stage, attachments, pseudo, understand};
 
 /// Interfaces of one container; more are refused.
 const MAX_PLACES: usize = 64;
@@ -51,7 +51,8 @@ impl EventLoop {
                 reply,
             } => self.disconnect(&reference, &container, force, reply),
             NetworkCommand::Unlink { parent, alias, reply } => {
-                drop(reply.send(self.unlink(&parent, &alias)));
+                let unlinked = self.unlink(&parent, &alias);
+                self.answer(reply, unlinked);
             }
         }
     }
@@ -70,7 +71,7 @@ impl EventLoop {
                     Ok(()) => self.network_gone(&id),
                     Err(_) => self.networks.set_stage(&id, Stage::Ready),
                 }
-                drop(reply.send(result.map_err(Failure::from)));
+                self.answer(reply, result.map_err(Failure::from));
             }
             NetworkInput::Ports {
                 id,
@@ -89,7 +90,7 @@ impl EventLoop {
                 } else {
                     self.forget_place(&id, &address);
                 }
-                drop(reply.send(result));
+                self.answer(reply, result);
             }
             NetworkInput::Left {
                 id,
@@ -102,7 +103,7 @@ impl EventLoop {
                     self.networks.release(&address);
                 }
                 self.emit_endpoint_of(&id, &address, "disconnect");
-                drop(reply.send(result));
+                self.answer(reply, result);
             }
         }
     }
@@ -136,7 +137,7 @@ impl EventLoop {
         let Err(error) = result else {
             self.networks.set_stage(id, Stage::Ready);
             self.emit_network(id, "create");
-            return drop(reply.send(Ok(id.to_owned())));
+            return self.answer(reply, Ok(id.to_owned()));
         };
         let network = self.networks.remove(id);
         if let Err(error) = self.records.remove_network(id) {
@@ -158,11 +159,8 @@ impl EventLoop {
     }
 
     fn remove_network(&mut self, reference: &str, reply: Reply<()>) {
-        if let Some((name, _)) = PSEUDO
-            .iter()
-            .find(|(name, id)| reference == *name || reference == *id)
-        {
-            return drop(reply.send(Err(NetworkFailure::Predefined((*name).to_owned()).into())));
+        if let Some((name, _)) = pseudo(reference) {
+            return drop(reply.send(Err(NetworkFailure::Predefined(name.to_owned()).into())));
         }
         let network = match self.networks.find(reference) {
             Ok(network) if network.is_own() => Err(NetworkFailure::Predefined(network.name.clone())),
@@ -269,7 +267,7 @@ impl EventLoop {
                 let container = Arc::clone(&self.containers[&id].container);
                 self.actions.join(&container, address, reply);
             }
-            Ok(None) => drop(reply.send(Ok(()))),
+            Ok(None) => self.answer(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
         }
     }
@@ -282,10 +280,7 @@ impl EventLoop {
         settings: &EndpointSettings,
     ) -> Result<Option<(String, Address)>, Failure> {
         let id = self.id_of(word)?;
-        if PSEUDO
-            .iter()
-            .any(|(name, id)| reference == *name || reference == *id)
-        {
+        if pseudo(reference).is_some() {
             return Err(NetworkFailure::HostNetwork.into());
         }
         let network = self.networks.find(reference)?.clone();
@@ -345,7 +340,7 @@ impl EventLoop {
                 let container = Arc::clone(&self.containers[&id].container);
                 self.actions.leave(&container, address, reply);
             }
-            Ok(None) => drop(reply.send(Ok(()))),
+            Ok(None) => self.answer(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
         }
     }
@@ -356,7 +351,7 @@ impl EventLoop {
         word: &str,
         force: bool,
     ) -> Result<Option<(String, Address)>, Failure> {
-        if reference == PSEUDO[0].0 || reference == PSEUDO[0].1 {
+        if pseudo(reference).is_some_and(|(name, _)| name == "host") {
             return Err(NetworkFailure::HostNetwork.into());
         }
         let network = self.networks.find(reference)?.clone();

@@ -8,9 +8,8 @@ use berth_plan::Plan;
 use super::EventLoop;
 use crate::model::container::{Container, NetworkState, PublishedAt, Status};
 use crate::model::error::{LaunchFailure, RecordError};
-use crate::model::inputs::{Ended, Launched};
+use crate::model::inputs::{Ended, Launched, Recorded};
 use crate::model::lifecycle::{self, Phase};
-use crate::model::registration::Registration;
 
 impl EventLoop {
     pub(super) fn launch(&mut self, container: &Arc<Container>) {
@@ -35,13 +34,13 @@ impl EventLoop {
     }
 
     /// What a launch will do to the host is on record before it does it, so that it can be undone after a crash. What
-    /// cannot be put on record is not done.
+    /// cannot be put on record is not done. Nothing waits for the disk: after a power cut there is nothing to be undone.
     pub(super) fn planned(
         &mut self,
         id: &str,
         plan: Plan,
         ports: Vec<PublishedAt>,
-    ) -> Result<(), RecordError> {
+    ) -> Result<Recorded, RecordError> {
         self.note(id, |container| {
             container.run.plan = Some(plan);
             container.run.launching = true;
@@ -49,8 +48,15 @@ impl EventLoop {
                 place.ports = ports;
             }
         });
-        let entry = self.containers.get(id);
-        entry.map_or(Ok(()), |entry| self.records.offer(&entry.container))
+        let container = Arc::clone(&self.containers[id].container);
+        self.records.offer(&container)?;
+        // The disk takes it meanwhile: the answer to the start will not have to wait for that.
+        self.when_written(|_| ());
+        let places = container.run.place.iter().flat_map(NetworkState::addresses);
+        let places = places.filter(|address| !address.is_own());
+        let networks = places.filter_map(|address| self.networks.get(&address.network).cloned());
+        let networks = networks.collect();
+        Ok((container, networks))
     }
 
     pub(super) fn launched(&mut self, id: &str, launched: Launched) {
@@ -63,11 +69,12 @@ impl EventLoop {
         }
         let restart_count = self.restarts(id, |restarts| restarts.count());
         // The next engine has it from the keeper; without one, what was to be started counts as started.
-        self.update_later(id, |container| {
+        self.update_unawaited(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
             container.run.restart_count = restart_count;
         });
         self.containers[id].run.send_modify(|run| run.running = true);
+        self.begin_rest(id);
         self.publish_registrations();
         self.refresh_links(id);
         self.step(id, lifecycle::Input::Launched);
@@ -86,6 +93,7 @@ impl EventLoop {
             return;
         };
         entry.failed = Some(failure.kind);
+        entry.life.restarts().not_started();
         entry.returning = None;
         self.release_place(id);
         let saved = self.update(id, |container| {
@@ -123,11 +131,12 @@ impl EventLoop {
         entry.life.restarts().ended(exit.code, duration);
         // The end of the engine is no wish of the user's.
         let held = entry.life.restarts().is_held() && !self.closed;
-        if entry.life.comes_back() && !self.closed {
-            let registration = entry.container.registration();
-            entry.returning = registration.filter(Registration::is_found);
-            let exits = entry.run.borrow().exits + 1;
-            self.actions.arm_return(id, exits);
+        let (comes_back, by_itself) = (entry.life.comes_back(), entry.life.restarts().goes_on());
+        if by_itself && !self.closed {
+            self.damp_ends(id);
+        }
+        if comes_back && !self.closed {
+            self.keep_place(id);
         }
         self.end_health(id);
         let saved = self.update(id, |container| {
@@ -155,6 +164,38 @@ impl EventLoop {
         self.step(id, lifecycle::Input::Exited);
     }
 
+    /// It is found where it was, for as long as its next start takes.
+    fn keep_place(&mut self, id: &str) {
+        let registration = self.registration(&self.containers[id].container);
+        if let Some(entry) = self.containers.get_mut(id) {
+            // What stays out whatever becomes of it is no news either.
+            let stays = entry.container.run.damped.is_some();
+            entry.returning = registration
+                .filter(|found| stays || found.is_found())
+                .map(Arc::new);
+            let exits = entry.run.borrow().exits + 1;
+            self.actions.arm_return(id, exits);
+        }
+    }
+
+    /// A killed container does not end: whoever waits for that is told why.
+    pub(super) fn stuck(&mut self, id: &str, exits: u64, reason: String) {
+        let Some(entry) = self.containers.get_mut(id) else {
+            return;
+        };
+        if entry.life.phase() != Phase::Running || entry.run.borrow().exits != exits {
+            return;
+        }
+        tracing::warn!(
+            container = entry.container.name,
+            reason,
+            "a killed container does not end"
+        );
+        entry.stuck = reason;
+        entry.drops_volumes = false;
+        self.step(id, lifecycle::Input::Stuck);
+    }
+
     /// A container that was to be started again takes too long: nobody is to be sent to where it was.
     pub(super) fn overdue(&mut self, id: &str, exits: u64) {
         if let Some(entry) = self.containers.get_mut(id)
@@ -173,7 +214,7 @@ impl EventLoop {
         self.emit_endpoints(&container, "disconnect");
         self.emit_volumes(&container, "unmount");
         // The address is given away when its network is gone.
-        self.update_later(id, |container| {
+        self.update_unawaited(id, |container| {
             container.run.place = None;
             container.run.plan = None;
         });
@@ -198,16 +239,17 @@ impl EventLoop {
             self.drop_anonymous(&container);
         }
         let removed = self.records.remove(id);
-        if let Err(error) = &removed {
-            tracing::error!(container = id, %error, "the record of a removed container could not be removed");
-        }
-        self.actions.erase(id, removed.is_err());
+        self.log_unsaved(id, removed);
+        let (actions, gone) = (self.actions.clone(), id.to_owned());
+        self.when_written(move |written| actions.erase(&gone, written.is_err()));
         self.names.release(&container.name);
         self.execs.forget_container(id);
         self.emit(&container, "destroy", []);
         self.step(id, lifecycle::Input::Erased);
         if let Some(entry) = self.containers.remove(id) {
             entry.run.send_modify(|run| run.removed = true);
+            self.announced.leave(entry.listed.is_some());
+            self.known_names.leave(entry.told_names);
         }
     }
 

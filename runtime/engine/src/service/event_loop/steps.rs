@@ -16,6 +16,7 @@ use crate::model::restart::Restarts;
 const DEFAULT_GRACE: u64 = 10;
 
 const SIGTERM: i32 = 15;
+const SIGKILL: i32 = 9;
 
 impl EventLoop {
     pub(super) fn change(&mut self, reference: &str, change: Change, reply: Reply<Outcome>) {
@@ -23,10 +24,16 @@ impl EventLoop {
             Ok(id) => id,
             Err(failure) => return drop(reply.send(Err(failure))),
         };
-        if self.closed && matches!(change, Change::Start | Change::Restart { .. }) {
+        let starts = matches!(
+            change,
+            Change::Start | Change::StartByPolicy | Change::Restart { .. }
+        );
+        if self.closed && starts {
             return drop(reply.send(Err(Failure::Stopping)));
         }
-        if matches!(change, Change::Start | Change::Restart { .. })
+        // What a policy starts finds out at each try whether its networks are there.
+        if starts
+            && change != Change::StartByPolicy
             && let Err(failure) = self.check_networks(&id)
         {
             return self.refuse_start(&id, failure, reply);
@@ -40,6 +47,7 @@ impl EventLoop {
             |signal: Option<i32>| signal.unwrap_or(if own_signal == 0 { SIGTERM } else { own_signal });
         let input = match change {
             Change::Start => lifecycle::Input::Start(ticket),
+            Change::StartByPolicy => lifecycle::Input::StartByPolicy(ticket),
             Change::Stop { signal, grace } => lifecycle::Input::Stop {
                 ticket,
                 signal: signal_or(signal),
@@ -117,6 +125,10 @@ impl EventLoop {
             Effect::Signal(signal) => {
                 self.emit(&container, "kill", [("signal", signal.to_string())]);
                 self.actions.signal(id, signal, None);
+                if signal == SIGKILL {
+                    self.actions
+                        .watch_end(&container, self.containers[id].run.subscribe());
+                }
             }
             Effect::Deliver { ticket, signal } => {
                 self.emit(&container, "kill", [("signal", signal.to_string())]);
@@ -141,7 +153,7 @@ impl EventLoop {
                 }
                 self.actions.hide(&container);
             }
-            Effect::Outcome(ticket, answer) => self.answer(&container, ticket, answer),
+            Effect::Outcome(ticket, outcome) => self.tell_outcome(&container, ticket, outcome),
             Effect::Emit(LifeEvent::Started) => {
                 self.emit_volumes(&container, "mount");
                 self.emit_endpoints(&container, "connect");
@@ -173,6 +185,15 @@ impl EventLoop {
         });
         self.log_unsaved(id, saved);
         self.publish_registrations();
+        let container = &self.containers[id].container;
+        if !container.run.error.is_empty() {
+            tracing::warn!(
+                container = container.name,
+                error = container.run.error,
+                milliseconds,
+                "a container did not start: the next try follows"
+            );
+        }
         self.actions.arm_restart(id, number, milliseconds);
     }
 
@@ -197,14 +218,15 @@ impl EventLoop {
         entry.map(|entry| read(entry.life.restarts())).unwrap_or_default()
     }
 
-    fn answer(&mut self, container: &Container, ticket: Ticket, answer: Outcome) {
+    fn tell_outcome(&mut self, container: &Container, ticket: Ticket, outcome: Outcome) {
         let Some(reply) = self.waiting.remove(&ticket) else {
             return;
         };
         let id = container.id.clone();
         let name = container.name.clone();
-        let result = match answer {
-            Outcome::Done | Outcome::AlreadyThere => Ok(answer),
+        let result = match outcome {
+            Outcome::Done => return self.answer_found(&id, reply),
+            Outcome::AlreadyThere => Ok(outcome),
             Outcome::LaunchFailed => Err(Failure::Launch(LaunchFailure {
                 message: container.run.error.clone(),
                 kind: self
@@ -222,8 +244,16 @@ impl EventLoop {
             Outcome::StillRunning => Err(Failure::StillRunning { id }),
             Outcome::BeingRemoved => Err(Failure::BeingRemoved { id }),
             Outcome::EraseFailed => Err(Failure::EraseFailed { id }),
+            Outcome::Stuck => Err(Failure::Stuck {
+                name,
+                reason: self
+                    .containers
+                    .get(&id)
+                    .map(|entry| entry.stuck.clone())
+                    .unwrap_or_default(),
+            }),
         };
-        drop(reply.send(result));
+        self.answer(reply, result);
     }
 }
 

@@ -31,7 +31,10 @@ impl EventLoop {
                 self.actions.change_limits(&id, steps, changes, reply);
             }
             // A launch under way may have its limits already; they are those of its next run then.
-            Ok((id, _)) => drop(reply.send(self.options_changed(&id, &changes, false))),
+            Ok((id, _)) => {
+                let changed = self.options_changed(&id, &changes, false);
+                self.answer(reply, changed);
+            }
         }
     }
 

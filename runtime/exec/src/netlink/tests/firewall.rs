@@ -9,6 +9,7 @@ use super::{
 };
 use crate::firewall::{admit, retire};
 use crate::nft::NetworkConfig;
+use crate::published_ports::{PortRow, PublishedPorts};
 
 fn iptables(line: &str) -> String {
     call("iptables", line)
@@ -79,6 +80,44 @@ fn packets_of_containers_pass_and_the_owners_rules_count() {
     });
 }
 
+/// `systemctl restart nftables` begins with this.
+#[test]
+fn what_goes_with_all_rules_of_the_host_comes_back() {
+    on_a_host(|| {
+        let networks = [NetworkConfig::new(bridge())];
+        ensure_bridge(&networks[0].bridge).unwrap();
+        nft::ensure_networks(TABLE, &networks).unwrap();
+        let (own, ports) = (endpoint(&networks[0].bridge, 2), PublishedPorts::new(TABLE));
+        let port = |number| published(Ipv4Addr::UNSPECIFIED, number, own.address, 80);
+        let at = published(Ipv4Addr::LOCALHOST, 8000, own.address, 80);
+        let all = [port(8000), port(8001), at];
+        ports.publish(&all.map(PortRow::from)).unwrap();
+        let guards = nft::Guards::find().unwrap();
+        let place = tempfile::tempdir().unwrap();
+        guards.keep(place.path());
+        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        assert_eq!(ports.restore().unwrap(), 0);
+        call("nft", "flush ruleset");
+        assert!(!nft::is_whole(TABLE, &networks).unwrap());
+        ports.unpublish(&[PortRow::from(port(8001))]).unwrap();
+        nft::ensure_networks(TABLE, &networks).unwrap();
+        // As the next engine does it.
+        let kept = nft::Guards::kept(place.path());
+        assert_eq!(kept, guards);
+        kept.restore().unwrap();
+        assert_eq!(ports.restore().unwrap(), 2);
+        assert_eq!(nft::list_published(TABLE).unwrap(), [port(8000), at]);
+        // Forwarding was off before there was an engine: the host still routes nothing of others.
+        let tables = call("nft", "list tables");
+        assert!(tables.contains("table inet berth_forwarding\n"), "{tables}");
+        // Rules that somebody has added stay; some that are missing are noticed.
+        call("nft", &format!("add rule inet {TABLE} forward counter"));
+        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        call("nft", &format!("flush chain inet {TABLE} raw"));
+        assert!(!nft::is_whole(TABLE, &networks).unwrap());
+    });
+}
+
 #[test]
 fn packets_of_ipv6_pass_too() {
     on_a_host(|| {
@@ -107,7 +146,10 @@ fn packets_of_ipv6_pass_too() {
 #[test]
 fn rules_of_others_tell_which_interfaces_they_know() {
     on_a_host(|| {
-        let named = |name| nft::names_interface("firewalld", name).unwrap();
+        let named = |name| {
+            let rules = nft::OtherRules::of("firewalld").unwrap();
+            rules.map(|rules| rules.name(name))
+        };
         assert_eq!(named("berth0"), None, "there is no such table");
         call("nft", "add table inet firewalld");
         call("nft", "add chain inet firewalld forward");

@@ -8,10 +8,16 @@ use berth_plan::HostStep;
 
 use super::super::{Endpoint, Family, Socket, add_port, index, join, reroute, route, setting};
 use super::{bridge, connect, endpoint, inside, interfaces, lonely, on_a_host};
+use crate::published_ports::PublishedPorts;
 use crate::{NewNetwork, host, rollback};
 
 /// Enough to keep the kernel's lock busy.
 const MANY: u8 = 40;
+
+/// No step here publishes anything.
+fn none() -> PublishedPorts {
+    PublishedPorts::new("none")
+}
 
 fn ipv6_is_off(namespace: &OwnedFd, on: &str) -> bool {
     let path = format!("net/ipv6/conf/{on}/disable_ipv6");
@@ -141,13 +147,13 @@ fn what_comes_to_nothing_leaves_nothing() {
             endpoint: endpoint.clone(),
         };
         let steps = [lost, network(&endpoint)];
-        let failed = host::carry_out(&steps, "none", None).unwrap_err();
+        let failed = host::carry_out(&steps, &none(), None).unwrap_err();
         assert_eq!((failed.place, failed.begun), (0, 2));
         assert_eq!(failed.source.to_string(), "writing /nowhere/file");
         rollback::disconnect_all(&steps).unwrap();
         let mut without_bridge = endpoint.clone();
         "nowhere0".clone_into(&mut without_bridge.bridge);
-        let failed = host::carry_out(&[network(&without_bridge)], "none", None).unwrap_err();
+        let failed = host::carry_out(&[network(&without_bridge)], &none(), None).unwrap_err();
         assert_eq!((failed.place, failed.begun), (0, 1));
         assert_eq!(failed.source.to_string(), "no interface \"nowhere0\"");
         assert_eq!(interfaces(), [bridge.name.as_str()]);
@@ -173,7 +179,7 @@ fn what_was_begun_and_is_not_wanted_is_taken_away() {
         let wanted = HostStep::Network {
             endpoint: endpoint(&bridge, 4),
         };
-        let made = host::carry_out(std::slice::from_ref(&wanted), "none", Some(other)).unwrap();
+        let made = host::carry_out(std::slice::from_ref(&wanted), &none(), Some(other)).unwrap();
         assert!(made.network.is_some());
         assert_eq!(interfaces().len(), 2, "the bridge and one port");
         rollback::disconnect_all(&[wanted]).unwrap();

@@ -60,6 +60,12 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
         persist(&mut disk, entries(last..=last, 1));
     }
     wait_until("no room is told", || !room.is_left());
+    // Renewals go on for a while.
+    assert!(disk.has_reserve());
+    while disk.has_reserve() {
+        last += 1;
+        persist(&mut disk, entries(last..=last, 1));
+    }
     // What was under way then still fits.
     disk.persist(&batch(Vec::new(), Some(hard_state(1, 3, last))))
         .unwrap();
@@ -74,6 +80,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     wait_until("no room is told after a start", || !room.is_left());
     small.free();
     wait_until("room is told again", || room.is_left());
+    assert!(disk.has_reserve());
     for _ in 0..200 {
         last += 1;
         persist(&mut disk, entries(last..=last, 2));

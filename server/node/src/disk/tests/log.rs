@@ -26,7 +26,7 @@ fn the_directory_is_private_and_locked() {
     let opened = scratch.open();
     let mode = fs::metadata(scratch.data()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
-    assert!(matches!(scratch.try_open(), Err(DiskError::InUse { path }) if path == scratch.data()));
+    assert!(matches!(scratch.try_open(), Err(DiskError::InUse { path, .. }) if path == scratch.data()));
     drop(opened);
     scratch.open();
 }

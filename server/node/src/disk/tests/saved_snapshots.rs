@@ -185,7 +185,7 @@ fn damage_anywhere_in_a_snapshot_is_noticed() {
     let inside = names(&snapshot.join("image"));
     let paths = inside.iter().map(|name| snapshot.join("image").join(name));
     let paths = paths.filter(|path| path.is_file());
-    for path in paths.chain([snapshot.join("manifest")]) {
+    for path in paths.chain(["manifest", "level"].map(|name| snapshot.join(name))) {
         let length = fs::metadata(&path).unwrap().len();
         let length = usize::try_from(length).unwrap();
         for offset in (0..length).step_by((length / 64).max(1)) {
@@ -199,6 +199,15 @@ fn damage_anywhere_in_a_snapshot_is_noticed() {
         fs::write(&path, whole).unwrap();
     }
     assert_eq!(snapshots.load((50, 1)).unwrap().1.digest(), store(50).digest());
+    // As earlier versions leave it.
+    fs::remove_file(snapshot.join("level")).unwrap();
+    assert_eq!(
+        snapshots.load((50, 1)).unwrap().0,
+        SnapshotMark {
+            level: 0,
+            ..mark(50, 1)
+        }
+    );
 }
 
 #[test]

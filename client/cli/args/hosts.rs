@@ -1,0 +1,80 @@
+//! Flags of the commands about hosts that belong together.
+
+use clap::{Args, Subcommand};
+
+/// Commands about hosts that belong together.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    Up(HostsUpArgs),
+    Join(JoinArgs),
+    /// Have this host leave its cluster
+    ///
+    /// Its containers go on, and the other hosts too. It has a store of its own again, with the keys from before it joined. The keys of
+    /// the cluster stay with the cluster; the last host keeps them.
+    Leave,
+    Hosts(HostsArgs),
+}
+
+/// Make this host the first of a cluster, and print what lets others join it
+///
+/// Containers and keys of this host stay as they are. On a host that belongs to a cluster it prints the token again. A token holds for a
+/// day from then on. The hosts reach each other at the ports 2377 and 2380.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HostsUpArgs {
+    /// Where the other hosts reach this one: an address, or the name of an interface
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
+    pub(crate) advertise_addr: String,
+    /// Where this host listens for the others; on all addresses, port 2377, unless given
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
+    pub(crate) listen_addr: String,
+    /// Print a new token; the one before lets nobody in any more
+    #[arg(long)]
+    pub(crate) new_token: bool,
+}
+
+/// Have this host join a cluster
+///
+/// Its containers go on. Its store becomes the cluster's: apps find the keys of the cluster at the same addresses as before.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct JoinArgs {
+    /// What `berth up` has printed on a host of the cluster
+    #[arg(required = true, value_name = "TOKEN")]
+    pub(crate) token: Vec<String>,
+    /// Where the other hosts reach this one: an address, or the name of an interface
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
+    pub(crate) advertise_addr: String,
+    /// Where this host listens for the others; on all addresses, port 2377, unless given
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "")]
+    pub(crate) listen_addr: String,
+    /// Where a host of the cluster is reached from here, in place of the addresses in the token; may be given several times
+    #[arg(long, value_name = "ADDR[:PORT]")]
+    pub(crate) remote_addr: Vec<String>,
+    /// Write the keys of this host's own store to the cluster's, where they are free
+    #[arg(long, conflicts_with = "drop_keys")]
+    pub(crate) keep_keys: bool,
+    /// Leave the keys of this host's own store behind; berth leave brings them back
+    #[arg(long)]
+    pub(crate) drop_keys: bool,
+}
+
+/// List the hosts of the cluster
+#[derive(Debug, Clone, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct HostsArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<HostsCommand>,
+}
+
+/// What can be done about other hosts.
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum HostsCommand {
+    /// Remove hosts that will not come back
+    Rm {
+        /// Names or ids, as berth hosts shows them
+        #[arg(required = true, value_name = "HOST")]
+        hosts: Vec<String>,
+        /// Also hosts that are there
+        #[arg(short, long)]
+        force: bool,
+    },
+}

@@ -1,0 +1,161 @@
+//! What is done to running services: `pause`, `wait`, `cp`, `stats`; and `version`.
+
+use berth_compose::{DownOptions, Found, Plan, names, number_of, service_of};
+use berth_sdk::WaitCondition;
+use berth_wire::docker::ContainerSummary;
+use tokio::task::JoinSet;
+
+use super::Scene;
+use super::calls::Carrier;
+use crate::args::{
+    ComposeCpArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, CpArgs, Global, StatsArgs,
+};
+use crate::docker::containers::files;
+use crate::exit::{self, Failure, Outcome};
+use crate::terminal::{note, print_line};
+
+/// Whose files and commands are understood. Scripts compare it with the least that they need.
+const STANDS_FOR: &str = "2.40.3";
+
+/// `version`.
+pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
+    if args.short {
+        print_line(STANDS_FOR)?;
+    } else if args.shape.as_deref() == Some("json") {
+        print_line(&serde_json::json!({ "version": format!("v{STANDS_FOR}") }).to_string())?;
+    } else {
+        let own = env!("CARGO_PKG_VERSION");
+        print_line(&format!("Docker Compose version v{STANDS_FOR}, by berth {own}"))?;
+    }
+    Ok(0)
+}
+
+/// The containers of these services, or of all, by their numbers.
+fn containers<'a>(found: &'a Found, services: &[String]) -> Vec<&'a ContainerSummary> {
+    let is_meant = |container: &&ContainerSummary| {
+        services.is_empty() || services.iter().any(|name| name == service_of(container))
+    };
+    let mut containers: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
+    containers.sort_by_key(|container| (service_of(container), number_of(container)));
+    containers
+}
+
+/// The name of a container without its slash.
+pub(super) fn name_of(container: &ContainerSummary) -> &str {
+    let name = container.names.first().unwrap_or(&container.id);
+    name.trim_start_matches('/')
+}
+
+/// `pause` and `unpause`.
+pub(super) async fn pause(scene: &Scene, services: &[String], pauses: bool) -> Outcome {
+    let found = scene.found().await?;
+    scene.check(services, &found)?;
+    let state = if pauses { "running" } else { "paused" };
+    for container in containers(&found, services)
+        .into_iter()
+        .filter(|container| container.state == state)
+    {
+        if pauses {
+            scene.client.pause(&container.id).await?;
+            note(&format!("Container {}: Paused", name_of(container)));
+        } else {
+            scene.client.unpause(&container.id).await?;
+            note(&format!("Container {}: Unpaused", name_of(container)));
+        }
+    }
+    Ok(0)
+}
+
+/// `wait`: the first one that ends says the code.
+pub(super) async fn wait(scene: &Scene, args: &ComposeWaitArgs) -> Outcome {
+    let found = scene.found().await?;
+    scene.check(&args.services, &found)?;
+    let mut waiting = JoinSet::new();
+    for container in containers(&found, &args.services) {
+        let (client, id) = (scene.client.clone(), container.id.clone());
+        let name = name_of(container).to_owned();
+        waiting.spawn(async move {
+            let ended = client.wait(&id, WaitCondition::NotRunning).await?;
+            Ok::<_, Failure>((name, ended.code().await?))
+        });
+    }
+    let Some(first) = waiting.join_next().await else {
+        let services = args.services.join(", ");
+        return Err(Failure::usage(format!(
+            "{services}: there is no container to wait for"
+        )));
+    };
+    let (name, code) = first??;
+    note(&format!("container {name:?} exited with status code {code}"));
+    if args.down_project {
+        let plan = Plan::down(
+            &found,
+            &scene.name,
+            scene.project.as_ref(),
+            &DownOptions::default(),
+        );
+        Carrier::new(&scene.client).carry_out(plan).await?;
+    }
+    Ok(exit::of_container(code))
+}
+
+/// `cp`: a service's name stands for its containers, whether they run or not.
+pub(super) async fn copy(global: &Global, scene: &Scene, args: &ComposeCpArgs) -> Outcome {
+    let found = scene.found().await?;
+    let ids = |text: &str| -> Result<Option<Vec<String>>, Failure> {
+        let Some((service, path)) = text.split_once(':') else {
+            return Ok(None);
+        };
+        if service.is_empty() || service.contains('/') || service.starts_with('.') {
+            return Ok(None);
+        }
+        scene.check(&[service.to_owned()], &found)?;
+        let is_own = |container: &&ContainerSummary| {
+            let one_off = container.labels.get(names::ONE_OFF);
+            let one_off = one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"));
+            (args.all || !one_off) && args.index.is_none_or(|index| number_of(container) == index)
+        };
+        let own = containers(&found, &[service.to_owned()])
+            .into_iter()
+            .filter(is_own);
+        let ids: Vec<String> = own.map(|container| format!("{}:{path}", container.id)).collect();
+        if ids.is_empty() {
+            return Err(Failure::usage(format!(
+                "service {service:?} has no such container"
+            )));
+        }
+        Ok(Some(ids))
+    };
+    let (from, to) = (ids(&args.from)?, ids(&args.to)?);
+    let from = from.and_then(|ids| ids.into_iter().next());
+    let from = from.unwrap_or_else(|| args.from.clone());
+    for to in to.unwrap_or_else(|| vec![args.to.clone()]) {
+        let one = CpArgs {
+            quiet: false,
+            from: from.clone(),
+            to,
+            archive: args.archive,
+            follow_link: args.follow_link,
+        };
+        files::copy(global, one).await?;
+    }
+    Ok(0)
+}
+
+/// `stats`.
+pub(super) async fn stats(global: &Global, scene: &Scene, args: ComposeStatsArgs) -> Outcome {
+    let found = scene.found().await?;
+    scene.check(&args.services, &found)?;
+    let running = containers(&found, &args.services).into_iter();
+    let running = running.filter(|container| container.state == "running");
+    let containers: Vec<String> = running.map(|container| container.id.clone()).collect();
+    if containers.is_empty() {
+        return Err(Failure::usage("no service runs".to_owned()));
+    }
+    let args = StatsArgs {
+        containers,
+        no_stream: args.no_stream,
+        template: args.template,
+    };
+    crate::docker::stats::stats(global, args).await
+}

@@ -1,0 +1,18 @@
+//! The processes that serve: store, engine, both, and a gateway. Only here do the two halves of Berth meet.
+
+pub(crate) mod ambassador;
+pub(crate) mod announcing;
+pub(crate) mod backup;
+pub(crate) mod config;
+pub(crate) mod dns;
+pub(crate) mod etcd;
+pub(crate) mod hosts;
+pub(crate) mod inodes;
+pub(crate) mod log;
+pub(crate) mod neighbours;
+pub(crate) mod notify;
+pub(crate) mod proxy;
+pub(crate) mod serve;
+pub(crate) mod store_half;
+pub(crate) mod tls;
+pub(crate) mod users;

@@ -1,0 +1,139 @@
+//! Links of containers to services elsewhere: the engine has the sockets, and an ambassador in its process leads them on.
+
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use berth_dns::DatagramPort;
+use berth_engine::{Places, Protocol, RelaySocket, ServicePort, Services};
+use berth_sdk::EtcdClient;
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::balance::{PortRule, Target};
+use super::route::{Bounds, Route};
+use super::{datagrams, streams};
+use berth_discovery::announce::services_directory;
+use berth_discovery::services::{SharedServices, follow};
+
+/// How long a connection waits for an instance that takes it; then it is closed.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a connection may go on when its instance has left and there is another.
+const DRAIN: Duration = Duration::from_secs(30);
+
+/// Longest wait for the first list of services; without it there are none.
+const FIRST_LIST: Duration = Duration::from_secs(2);
+
+/// The services of the store, as an engine's links lead to them.
+#[derive(Debug)]
+pub(crate) struct StoreLinks {
+    store: EtcdClient,
+    services: SharedServices,
+    /// Follows the store from the first link on, unless somebody else does it.
+    follower: OnceLock<JoinSet<()>>,
+}
+
+impl StoreLinks {
+    /// After a copy that somebody keeps up to date, or else one of its own.
+    pub(crate) fn new(store: EtcdClient, prefix: &str, followed: Option<SharedServices>) -> Self {
+        let follower = match &followed {
+            Some(_) => OnceLock::from(JoinSet::new()),
+            None => OnceLock::new(),
+        };
+        Self {
+            store,
+            services: followed.unwrap_or_else(|| SharedServices::new(&services_directory(prefix))),
+            follower,
+        }
+    }
+
+    /// The copy that links go by.
+    pub(crate) fn services(&self) -> &SharedServices {
+        &self.services
+    }
+
+    /// In a Tokio runtime.
+    fn follow(&self) {
+        self.follower.get_or_init(|| {
+            let mut follower = JoinSet::new();
+            follower.spawn(follow(self.store.clone(), self.services.clone()));
+            follower
+        });
+    }
+}
+
+impl Services for StoreLinks {
+    fn known(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async {
+            self.follow();
+            let mut changes = self.services.changes();
+            let listed = async {
+                while self.services.look(|services| services.is_none()) && changes.changed().await.is_ok() {}
+            };
+            if timeout(FIRST_LIST, listed).await.is_err() {
+                tracing::warn!("the store does not answer: links lead to containers of this host only");
+            }
+        })
+    }
+
+    fn ports(&self, service: &str) -> Vec<(u16, Protocol)> {
+        self.services.look(|services| {
+            let service = services.and_then(|services| services.find(service.as_bytes()));
+            let endpoints = service.into_iter().flat_map(|service| service.endpoints());
+            let ports = endpoints.filter_map(|endpoint| match endpoint.protocol.as_str() {
+                "tcp" => Some((endpoint.port, Protocol::Tcp)),
+                "udp" => Some((endpoint.port, Protocol::Udp)),
+                _ => None,
+            });
+            ports.collect()
+        })
+    }
+
+    fn lead(
+        &self,
+        port: ServicePort,
+        socket: RelaySocket,
+        places: Places,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let target = Target {
+            service: port.service,
+            port: PortRule::Exactly(port.port),
+            protocol: match port.protocol {
+                Protocol::Tcp => "tcp",
+                Protocol::Udp => "udp",
+            },
+        };
+        let bounds = Bounds {
+            patience: PATIENCE,
+            drain: DRAIN,
+        };
+        self.follow();
+        let listen = format!("{}:{}", port.address, port.port);
+        let route = Arc::new(Route::new(self.services.clone(), target, listen, bounds, places));
+        Box::pin(async move {
+            // It goes on until the engine drops it.
+            let (_go_on, stopped) = watch::channel(false);
+            let served = async {
+                match socket {
+                    RelaySocket::Streams(listener) => {
+                        streams::serve(TcpListener::from_std(listener)?, Arc::clone(&route), stopped).await;
+                    }
+                    RelaySocket::Datagrams(socket) => {
+                        let port = DatagramPort::new(UdpSocket::from_std(socket)?)?;
+                        datagrams::serve(port, Arc::clone(&route), stopped).await;
+                    }
+                }
+                Ok::<(), std::io::Error>(())
+            };
+            tokio::select! {
+                served = served => if let Err(error) = served {
+                    tracing::error!(service = route.service, %error, "a link leads nowhere");
+                },
+                () = route.cut_late() => {}
+            }
+        })
+    }
+}

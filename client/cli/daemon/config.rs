@@ -1,0 +1,384 @@
+//! From flags to the settings of the servers.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use berth_dns::dropped_questions;
+use berth_docker_api::{ApiConfig, FrontUser, TcpConfig};
+use berth_engine::{EngineConfig, RegistryOptions};
+use berth_node::{ClientLimits, InitialCluster, NodeConfig, NodeTls, SrvDiscovery};
+use berth_sdk::EtcdClient;
+use nix::unistd::{Group, User};
+
+use crate::args::{ApiTls, EngineFlags, Global, StoreFlags};
+use crate::daemon::log;
+use crate::daemon::tls::Kind;
+use crate::daemon::users;
+use crate::docker::system::VERSION;
+
+/// Is there where the kernel speaks IPv6.
+const IPV6: &str = "/proc/net/if_inet6";
+
+/// The longest election time-out that etcd takes, in milliseconds.
+const MAX_ELECTION_MS: u64 = 50_000;
+
+/// The rules of etcd for the two times, in milliseconds.
+fn check_times(heartbeat: u64, election: u64) -> Result<(), String> {
+    if heartbeat == 0 {
+        return Err("--heartbeat-interval must be >0 (set to 0ms)".to_owned());
+    }
+    if election == 0 {
+        return Err("--election-timeout must be >0 (set to 0ms)".to_owned());
+    }
+    if heartbeat.saturating_mul(5) > election {
+        return Err(format!(
+            "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
+        ));
+    }
+    if election > MAX_ELECTION_MS {
+        return Err(format!(
+            "--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_MS}ms"
+        ));
+    }
+    Ok(())
+}
+
+/// By which names the flags of addresses are known in messages.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Names {
+    /// `--listen-client`
+    Berth,
+    /// `--listen-client-urls`
+    Etcd,
+}
+
+impl Names {
+    pub(crate) fn flag(self, name: &str) -> String {
+        match self {
+            Self::Berth => format!("--{name}"),
+            Self::Etcd => format!("--{name}-urls"),
+        }
+    }
+}
+
+/// The addresses of a list: those without TLS, and those with it.
+pub(crate) fn plain_and_secure(
+    flag: &str,
+    list: &[String],
+    has_certificate: bool,
+) -> anyhow::Result<(Vec<SocketAddr>, Vec<SocketAddr>)> {
+    let (mut plain, mut secure) = (Vec::new(), Vec::new());
+    for text in list.iter().filter(|text| !text.trim().is_empty()) {
+        let found = addresses(flag, text)?;
+        if is_secure(text, has_certificate) {
+            secure.extend(found);
+        } else {
+            plain.extend(found);
+        }
+    }
+    Ok((plain, secure))
+}
+
+/// The settings of a store.
+pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow::Result<NodeConfig> {
+    let (asked, asked_peers) = flags.tls.asked()?;
+    let (flag, has_certificate) = (names.flag("listen-client"), asked.is_there());
+    let (client_listen, client_secure) = plain_and_secure(&flag, &flags.listen_client, has_certificate)?;
+    if client_listen.is_empty() && client_secure.is_empty() {
+        bail!("{flag}: an address is needed");
+    }
+    let mut peer_listen = Vec::new();
+    for text in flags
+        .listen_peer
+        .split(',')
+        .filter(|text| !text.trim().is_empty())
+    {
+        peer_listen.extend(addresses(&names.flag("listen-peer"), text)?);
+    }
+    check_times(flags.heartbeat_interval, flags.election_timeout).map_err(anyhow::Error::msg)?;
+    let initial_cluster = match &flags.initial_cluster {
+        Some(text) if !text.trim().is_empty() => Some(InitialCluster {
+            members: InitialCluster::parse(text)?,
+            token: flags.initial_cluster_token.clone(),
+            existing: flags.initial_cluster_state == "existing",
+        }),
+        Some(_) | None => None,
+    };
+    let tls = NodeTls {
+        client_listen: client_secure,
+        peer_listen: !peer_listen.is_empty() && is_secure(&flags.listen_peer, asked_peers.is_there()),
+        client: asked
+            .settings(Kind::Clients, data_dir)
+            .map_err(anyhow::Error::msg)?,
+        peer: asked_peers
+            .settings(Kind::Peers, data_dir)
+            .map_err(anyhow::Error::msg)?,
+    };
+    let cors = cors(&flags.cors);
+    check_cors("--cors", &cors)?;
+    Ok(NodeConfig {
+        name: flags.name.clone(),
+        data_dir: data_dir.to_owned(),
+        client_listen,
+        peer_listen,
+        advertise_client_urls: flags.advertise_client_urls.clone(),
+        advertise_peer_urls: flags.initial_advertise_peer_urls.clone(),
+        initial_cluster,
+        discovery: flags.discovery.clone().filter(|url| !url.is_empty()),
+        discovery_proxy: flags.discovery_proxy.clone().filter(|place| !place.is_empty()),
+        discovery_srv: srv(flags),
+        force_new_cluster: flags.force_new_cluster,
+        snapshot_count: flags.snapshot_count,
+        heartbeat: Duration::from_millis(flags.heartbeat_interval),
+        election_timeout: Duration::from_millis(flags.election_timeout),
+        cors,
+        host_whitelist: flags.host_whitelist.clone(),
+        metrics_listen: metrics_listen(&names.flag("listen-metrics"), &flags.listen_metrics)?,
+        clients: ClientLimits {
+            connections: flags.max_connections,
+            connections_per_address: flags.max_connections_per_address,
+            watches: flags.max_watches,
+        },
+        tls,
+        set_log_level: Some(log::control()),
+        more_figures: Some(dropped_questions),
+        hosts: None,
+    })
+}
+
+/// The domain that names the members, with the token and whether their cluster is there already.
+fn srv(flags: &StoreFlags) -> Option<(SrvDiscovery, String, bool)> {
+    let domain = flags.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
+    let discovery = SrvDiscovery {
+        domain,
+        service_name: flags.discovery_srv_name.clone().filter(|name| !name.is_empty()),
+        dns_server: flags.dns_server,
+    };
+    let existing = flags.initial_cluster_state == "existing";
+    Some((discovery, flags.initial_cluster_token.clone(), existing))
+}
+
+/// The same client for a user, `NAME:PASSWORD`; a name alone has the empty password.
+pub(crate) fn with_user(store: EtcdClient, user: Option<&str>) -> EtcdClient {
+    let Some(user) = user.filter(|user| !user.is_empty()) else {
+        return store;
+    };
+    let (name, password) = user.split_once(':').unwrap_or((user, ""));
+    store.with_user(name, password)
+}
+
+/// Origins separated by commas.
+fn cors(text: &str) -> Vec<String> {
+    let origins = text.split(',').map(str::trim);
+    origins
+        .filter(|origin| !origin.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Refuses what no browser names as an origin: it would never match.
+fn check_cors(flag: &str, origins: &[String]) -> anyhow::Result<()> {
+    for origin in origins.iter().filter(|origin| *origin != "*") {
+        let host = origin.split_once("://").map(|(_, host)| host);
+        if !host.is_some_and(|host| !host.is_empty() && !host.contains('/') && host.is_ascii()) {
+            bail!("{flag} {origin:?}: it must be SCHEME://HOST[:PORT], or * for all");
+        }
+    }
+    Ok(())
+}
+
+/// Whether an address is served over TLS. Without a scheme it is if there is a certificate.
+fn is_secure(text: &str, has_certificate: bool) -> bool {
+    let text = text.trim();
+    text.starts_with("https://") || (has_certificate && !text.contains("://"))
+}
+
+pub(crate) fn has_ipv6() -> bool {
+    Path::new(IPV6).exists()
+}
+
+/// The addresses of `HOST:PORT`; a URL is taken as well, as etcd's flags have them.
+pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr>> {
+    let text = text.trim();
+    let rest = text
+        .strip_prefix("http://")
+        .or_else(|| text.strip_prefix("https://"));
+    let plain = rest.unwrap_or(text).trim_end_matches('/');
+    // A port alone is that of every address; where there is IPv6, one socket has both families.
+    let everywhere = if has_ipv6() { "[::]" } else { "0.0.0.0" };
+    let whole = if plain.starts_with(':') {
+        format!("{everywhere}{plain}")
+    } else {
+        plain.to_owned()
+    };
+    let found: Vec<SocketAddr> = whole
+        .to_socket_addrs()
+        .with_context(|| format!("{flag} {text:?}: it must be HOST:PORT"))?
+        .collect();
+    if found.is_empty() {
+        bail!("{flag} {text:?}: the host has no address");
+    }
+    Ok(found)
+}
+
+/// The addresses for figures, of lists separated by commas, and whether each is https.
+fn metrics_listen(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAddr, bool)>> {
+    let texts = lists.iter().flat_map(|list| list.split(','));
+    let mut found = Vec::new();
+    for text in texts.filter(|text| !text.trim().is_empty()) {
+        let secure = is_secure(text, false);
+        found.extend(
+            addresses(flag, text)?
+                .into_iter()
+                .map(|address| (address, secure)),
+        );
+    }
+    Ok(found)
+}
+
+/// The settings of an engine's API.
+pub(crate) fn api(global: &Global, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
+    let socket = socket_of(global, flags);
+    if !socket.starts_with('/') {
+        bail!("--socket {:?}: it must be an absolute path", flags.socket);
+    }
+    Ok(ApiConfig {
+        socket: PathBuf::from(socket),
+        socket_group: flags.socket_group.clone(),
+        tcp: tcp(global, flags)?,
+        front: front(flags)?,
+        version: VERSION.to_owned(),
+        git_commit: option_env!("BERTH_GIT_COMMIT").unwrap_or_default().to_owned(),
+        hosts: None,
+    })
+}
+
+/// The settings of an engine.
+pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<EngineConfig> {
+    Ok(EngineConfig {
+        data_dir: absolute(data_dir)?,
+        run_dir: absolute(&flags.run_dir)?,
+        executable: executable()?,
+        bridge: flags.bridge.clone(),
+        subnet: flags.subnet.clone(),
+        address_pools: flags.default_address_pool.clone(),
+        mtu: flags.mtu,
+        table: flags.table.clone(),
+        cgroup_parent: flags.cgroup_parent.clone(),
+        users: users::map(flags)?,
+        registries: RegistryOptions {
+            mirrors: flags.registry_mirror.clone(),
+            insecure: flags.insecure_registry.clone(),
+            ..RegistryOptions::default()
+        },
+        services: None,
+        names: None,
+    })
+}
+
+/// The socket: that of --socket, or the one of --host where it was typed, as dockerd has it.
+fn socket_of<'a>(global: &'a Global, flags: &'a EngineFlags) -> &'a str {
+    let typed = global.host.strip_prefix("unix://").filter(|_| global.host_typed);
+    typed.unwrap_or_else(|| flags.socket.strip_prefix("unix://").unwrap_or(&flags.socket))
+}
+
+/// The user of the process that clients talk to.
+fn front(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
+    if !flags.privilege_split {
+        return Ok(None);
+    }
+    let text = &flags.front_user;
+    let failed = |what: &str| anyhow::anyhow!("--front-user {text:?}: {what}");
+    let (user, group) = text
+        .split_once(':')
+        .map_or((text.as_str(), None), |(user, group)| (user, Some(group)));
+    let known = User::from_name(user).ok().flatten();
+    let user = user.parse().ok().or(known.as_ref().map(|user| user.uid.as_raw()));
+    let user: u32 = user.ok_or_else(|| failed("there is no such user"))?;
+    let group = match group {
+        None => known.map_or(user, |user| user.gid.as_raw()),
+        Some(group) => {
+            let known = || {
+                Group::from_name(group)
+                    .ok()
+                    .flatten()
+                    .map(|group| group.gid.as_raw())
+            };
+            let group = group.parse().ok().or_else(known);
+            group.ok_or_else(|| failed("there is no such group"))?
+        }
+    };
+    if user == 0 || group == 0 {
+        bail!("--front-user {text:?}: it must not be root");
+    }
+    Ok(Some(FrontUser { user, group }))
+}
+
+/// The TCP ports of an engine: those of --listen, and one of --host where it was typed, as dockerd has it.
+fn tcp(global: &Global, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
+    let mut texts: Vec<&str> = flags.listen.iter().map(String::as_str).collect();
+    if global.host_typed && !global.host.starts_with("unix://") {
+        texts.push(&global.host);
+    }
+    let mut listen = Vec::new();
+    for text in texts.into_iter().map(str::trim).filter(|text| !text.is_empty()) {
+        let Some(place) = text.strip_prefix("tcp://") else {
+            bail!("--listen {text:?}: it must be tcp://HOST:PORT; the unix socket is that of --socket");
+        };
+        listen.extend(addresses("--listen", place)?);
+    }
+    if listen.is_empty() {
+        if flags.tlscrl.is_some() {
+            bail!("--tlscrl: it needs --listen");
+        }
+        return Ok(None);
+    }
+    let ApiTls { tlsverify, .. } = &flags.tls;
+    if !tlsverify {
+        bail!(
+            "--listen tcp://{}: it needs --tlsverify, with --tlscacert, --tlscert and --tlskey: whoever reaches the API is \
+             root on this host",
+            listen[0]
+        );
+    }
+    let tls = flags.tls.for_server(flags.tlscrl.clone())?;
+    Ok(Some(TcpConfig { listen, tls }))
+}
+
+/// Mounts and sockets outlive the working directory of this process.
+fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+    std::path::absolute(path).with_context(|| path.display().to_string())
+}
+
+/// This program's file. One that was replaced while it runs has no path any more, but can still be opened.
+pub(crate) fn executable() -> anyhow::Result<PathBuf> {
+    let path = std::env::current_exe().context("finding berth's own executable")?;
+    Ok(if path.exists() {
+        path
+    } else {
+        PathBuf::from("/proc/self/exe")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read() {
+        let check = |text: &str| match addresses("--listen-client", text) {
+            Ok(found) => format!("{found:?}"),
+            Err(error) => error.to_string(),
+        };
+        assert_eq!(check("127.0.0.1:0"), "[127.0.0.1:0]");
+        assert_eq!(check("http://127.0.0.1:4001/"), "[127.0.0.1:4001]");
+        assert_eq!(check("[::1]:1"), "[[::1]:1]");
+        assert!(check(":2379").ends_with(":2379]"), "{}", check(":2379"));
+        assert_eq!(
+            check("nonsense"),
+            r#"--listen-client "nonsense": it must be HOST:PORT"#
+        );
+    }
+}

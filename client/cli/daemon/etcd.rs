@@ -1,0 +1,290 @@
+//! berth under the name `etcd`: a member that is started with etcd's words.
+
+pub(crate) mod urls;
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+
+use berth_node::{ETCD_VERSION, InitialCluster, NodeConfig, ProxyConfig};
+
+use crate::args::StoreFlags;
+use crate::args::etcd::{self as words, Line, Refused, Request, refuse};
+use crate::config_yaml;
+use crate::daemon::config::{self, Names};
+use crate::daemon::log;
+use crate::daemon::proxy;
+use crate::daemon::serve;
+use crate::docker::system::VERSION;
+use crate::exit;
+use crate::terminal::{print, report};
+use urls::Urls;
+
+/// What the releases of etcd take for the address of a lone member.
+const USUAL_PEERS: [&str; 2] = ["http://localhost:2380", "http://localhost:7001"];
+
+/// Does what the words and the environment say; gives the exit code.
+pub(crate) fn run(words: &[OsString]) -> u8 {
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+    let started = match words::read(
+        words.get(1..).unwrap_or_default(),
+        &environment,
+        &config_yaml::load,
+    ) {
+        Ok(Request::Version) => return print_info(&version()),
+        Ok(Request::Help) => return print_info(&help()),
+        Ok(Request::Serve(line)) => match gateway(&line) {
+            Ok(None) => settle(&line).map(|settings| (line, settings)),
+            Ok(Some(settings)) => return forward(&line, settings),
+            Err(refused) => Err(refused),
+        },
+        Err(refused) => Err(refused),
+    };
+    let (line, settings) = match started {
+        Ok(started) => started,
+        Err(Refused { code, text }) => {
+            report(&format!("{text}\nSee 'etcd --help'."));
+            return code;
+        }
+    };
+    log::to_stderr_at(settings.level);
+    for warning in &line.warnings {
+        tracing::warn!("{warning}");
+    }
+    let Settings {
+        mut node, fallback, ..
+    } = settings;
+    listen_on_both(&mut node);
+    match serve::member(node) {
+        Ok(()) => 0,
+        Err(error) if fallback.is_some() && serve::is_one_too_many(&error) => {
+            tracing::warn!("{error:#}: going on as a gateway to it (--discovery-fallback proxy)");
+            finish(fallback.map_or(Ok(()), serve::gateway))
+        }
+        Err(error) => {
+            tracing::error!("{error:#}");
+            exit::FAILED
+        }
+    }
+}
+
+/// The settings of a gateway, and the level of its log, if the words start one.
+fn gateway(line: &Line) -> Result<Option<(ProxyConfig, log::Level)>, Refused> {
+    match line.get("proxy").unwrap_or("off") {
+        "off" | "" | "on" | "readonly" => {}
+        other => {
+            return Err(Refused {
+                code: words::UNREADABLE,
+                text: format!("invalid value {other:?} for flag -proxy: it can be off, on or readonly"),
+            });
+        }
+    }
+    let data_dir = data_dir(line);
+    if !proxy::is_wanted(line, &data_dir) {
+        return Ok(None);
+    }
+    Ok(Some((proxy::of_etcd(line, &data_dir)?, level(line)?)))
+}
+
+fn forward(line: &Line, (settings, level): (ProxyConfig, log::Level)) -> u8 {
+    log::to_stderr_at(level);
+    for warning in &line.warnings {
+        tracing::warn!("{warning}");
+    }
+    finish(serve::gateway(settings))
+}
+
+fn finish(ended: anyhow::Result<()>) -> u8 {
+    match ended {
+        Ok(()) => 0,
+        Err(error) => {
+            tracing::error!("{error:#}");
+            exit::FAILED
+        }
+    }
+}
+
+fn data_dir(line: &Line) -> PathBuf {
+    match line.get("data-dir") {
+        Some(dir) if !dir.is_empty() => PathBuf::from(dir),
+        Some(_) | None => {
+            let name = line.get("name").filter(|name| !name.is_empty());
+            PathBuf::from(format!("{}.etcd", name.unwrap_or("default")))
+        }
+    }
+}
+
+fn print_info(text: &str) -> u8 {
+    if print(text).is_ok() { 0 } else { exit::NO_READER }
+}
+
+/// In the form that scripts look for.
+fn version() -> String {
+    let commit = option_env!("BERTH_GIT_COMMIT").unwrap_or("none");
+    let machine = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    let system = std::env::consts::OS;
+    format!(
+        "etcd Version: {ETCD_VERSION}\nGit SHA: {commit}\nGo Version: none, this is berth {VERSION}\n\
+         Go OS/Arch: {system}/{machine}\n"
+    )
+}
+
+fn help() -> String {
+    let mut text = format!(
+        "usage: etcd [flags]\n\nA member, by berth {VERSION}, with the v2 API of etcd {ETCD_VERSION}. Each flag may \
+         be given with one or two\ndashes, and as a variable: ETCD_DATA_DIR for --data-dir.\n\n"
+    );
+    for (name, help) in words::described() {
+        text += &format!("  --{name:<28} {help}\n");
+    }
+    text
+}
+
+/// What a command line comes to.
+#[derive(Debug)]
+struct Settings {
+    node: NodeConfig,
+    level: log::Level,
+    /// What it is started as if there are enough members already.
+    fallback: Option<ProxyConfig>,
+}
+
+/// The gateway that a member becomes which is one too many. Where nothing was said about that, what no gateway can do is no
+/// reason not to start.
+fn fallback(line: &Line, flags: &StoreFlags, data_dir: &Path) -> Result<Option<ProxyConfig>, Refused> {
+    if !given(line, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy" {
+        return Ok(None);
+    }
+    match proxy::of_etcd(line, data_dir) {
+        Err(_) if !given(line, "discovery-fallback") => Ok(None),
+        settings => settings.map(Some),
+    }
+}
+
+/// All checks that need no port.
+fn settle(line: &Line) -> Result<Settings, Refused> {
+    let data_dir = data_dir(line);
+    let mut flags: StoreFlags = line.flags()?;
+    let level = level(line)?;
+    let fallback = fallback(line, &flags, &data_dir)?;
+    let clients = Urls::clients(line, &flags)?;
+    let peers = Urls::peers(line, &flags)?;
+    if let Some(text) = line.get("listen-metrics-urls").filter(|text| !text.is_empty()) {
+        urls::list("listen-metrics-urls", text)?;
+    }
+    let initial_cluster = if has_member(&data_dir)? {
+        None
+    } else {
+        cluster(line, &flags, &peers)?
+    };
+    let mut named = initial_cluster.iter().flat_map(|initial| &initial.members);
+    let own = named.rfind(|member| member.name == flags.name);
+    flags.initial_advertise_peer_urls = own.map_or(peers.advertise, |member| member.peer_urls.clone());
+    flags.advertise_client_urls = clients.advertise;
+    flags.listen_client = clients.listen;
+    flags.listen_peer = peers.listen.join(",");
+    // It was read by etcd's rules.
+    flags.initial_cluster = None;
+    let node = config::node(&flags, &data_dir, Names::Etcd);
+    let node = node.map_err(|error| refuse(format!("{error:#}")))?;
+    Ok(Settings {
+        node: NodeConfig {
+            initial_cluster,
+            ..node
+        },
+        level,
+        fallback,
+    })
+}
+
+/// For Go's network library the wildcard of IPv4 is that of IPv6 too, where the machine has that.
+fn listen_on_both(node: &mut NodeConfig) {
+    if !config::has_ipv6() {
+        return;
+    }
+    let metrics = node.metrics_listen.iter_mut().map(|(address, _)| address);
+    let all = node.client_listen.iter_mut().chain(&mut node.peer_listen);
+    for address in all
+        .chain(metrics)
+        .filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED)
+    {
+        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+}
+
+fn given(line: &Line, name: &str) -> bool {
+    line.get(name).is_some_and(|text| !text.is_empty())
+}
+
+fn level(line: &Line) -> Result<log::Level, Refused> {
+    if line.get("debug") == Some("true") {
+        return Ok(log::Level::Debug);
+    }
+    match line.get("log-level").unwrap_or("info") {
+        "debug" => Ok(log::Level::Debug),
+        "info" | "" => Ok(log::Level::Info),
+        "warn" => Ok(log::Level::Warn),
+        "error" | "dpanic" | "panic" | "fatal" => Ok(log::Level::Error),
+        other => Err(refuse(format!("--log-level {other:?}: there is no such level"))),
+    }
+}
+
+/// Whether the directory holds a member: what was said at its first start counts, and not what is said now.
+fn has_member(data_dir: &Path) -> Result<bool, Refused> {
+    if data_dir.join("member").is_dir() || data_dir.join("proxy").is_dir() {
+        return Err(refuse(format!(
+            "--data-dir {}: it holds the data of etcd itself, which cannot be read; export the keys from etcd, and \
+             import them with 'berth import --keys'",
+            data_dir.display()
+        )));
+    }
+    Ok(data_dir.join("member").is_file())
+}
+
+/// The members that form the cluster; none if this one is alone.
+fn cluster(line: &Line, flags: &StoreFlags, peers: &Urls) -> Result<Option<InitialCluster>, Refused> {
+    let (name, existing) = (&flags.name, flags.initial_cluster_state == "existing");
+    let Some(text) = line.get("initial-cluster").filter(|cluster| !cluster.is_empty()) else {
+        if existing && !given(line, "discovery-srv") {
+            let text = "--initial-cluster-state existing: --initial-cluster is needed with it";
+            return Err(refuse(text));
+        }
+        return Ok(None);
+    };
+    let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty());
+    let pairs = pairs.collect::<Vec<_>>().join(",");
+    let members = InitialCluster::parse(&pairs).map_err(|error| refuse(error.to_string()))?;
+    for url in members.iter().flat_map(|member| &member.peer_urls) {
+        urls::check("--initial-cluster", url)?;
+    }
+    let own = members.iter().find(|member| member.name == *name);
+    let own: &[String] = own.map_or(&[], |member| &member.peer_urls);
+    let said = line.get("initial-advertise-peer-urls").is_some() || line.get("peer-addr").is_some();
+    // Who has others to talk to is known by the URLs of the list.
+    let fits = peers.are(own, said) || (!said && members.len() > 1 && !own.is_empty());
+    if !fits {
+        return Err(refuse(format!(
+            "--initial-cluster must include {name}={} given --initial-advertise-peer-urls={}",
+            peers.advertise.join(","),
+            peers.advertise.join(",")
+        )));
+    }
+    // A lone member is a cluster of its own kind, which needs no name; where it joins one, the list says whom to ask.
+    if members.len() == 1 && !existing {
+        return Ok(None);
+    }
+    Ok(Some(InitialCluster {
+        members,
+        token: flags.initial_cluster_token.clone(),
+        existing,
+    }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,282 @@
+//! The store of `berth dev`: a member by itself, a member of a cluster's store, or nothing where the host is a gateway to that. It is
+//! exchanged while engine, DNS and clients go on: its addresses stay.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use berth_cluster::{MemberSettings, Refusal, StoreHalf, StoreRole, Working};
+use berth_node::{HostPages, HostsSettings, InitialCluster, Node, NodeConfig, TlsSettings};
+use tokio::net::UnixListener;
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use crate::args::StoreFlags;
+use crate::daemon::announcing::Announcing;
+use crate::daemon::config::{self, Names};
+use crate::daemon::inodes;
+use crate::daemon::tls;
+
+/// Longest start of a member: it may have to be let in by others first.
+const LONGEST_START: Duration = Duration::from_secs(20);
+
+/// What the store had before its host joined a cluster, beside its data directory.
+const BEFORE: &str = "before-join";
+/// What is left of a member that has left its cluster.
+const LEFT: &str = "left";
+
+/// The store of this process, and what else a cluster changes.
+#[derive(Debug)]
+pub(crate) struct ProcessStore {
+    flags: StoreFlags,
+    data_dir: PathBuf,
+    node: Mutex<Option<Node>>,
+    /// As they were bound first: those who use them stay.
+    addresses: StdMutex<Vec<SocketAddr>>,
+    announcing: OnceLock<Arc<Announcing>>,
+    /// The cluster's own socket, and the group that may use it.
+    door: (PathBuf, Option<String>),
+    pages: Arc<dyn HostPages>,
+}
+
+impl ProcessStore {
+    pub(crate) fn new(
+        flags: StoreFlags,
+        data_dir: PathBuf,
+        door: (PathBuf, Option<String>),
+        pages: Arc<dyn HostPages>,
+    ) -> Self {
+        Self {
+            flags,
+            data_dir,
+            node: Mutex::default(),
+            addresses: StdMutex::default(),
+            announcing: OnceLock::new(),
+            door,
+            pages,
+        }
+    }
+
+    /// The engine that registers at the address of this host is there.
+    pub(crate) fn announced_by(&self, announcing: &Arc<Announcing>) {
+        drop(self.announcing.set(Arc::clone(announcing)));
+    }
+
+    /// Starts the first store of this process.
+    pub(crate) async fn begin(&self, role: StoreRole) -> anyhow::Result<()> {
+        let config = self.config(role)?;
+        // A gateway serves there.
+        let plain = config::node(&self.flags, &self.data_dir, Names::Berth)?.client_listen;
+        let count = plain.len();
+        *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
+        if let Some(config) = config {
+            let node = start(config).await?;
+            *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
+                node.client_addrs().iter().copied().take(count).collect();
+            *self.node.lock().await = Some(node);
+        }
+        Ok(())
+    }
+
+    /// URLs that lead to the store, whoever serves it.
+    pub(crate) async fn urls(&self) -> String {
+        match &*self.node.lock().await {
+            Some(node) => node.client_urls().join(","),
+            None => {
+                let addresses = self.addresses();
+                let urls = addresses.iter().map(|address| format!("http://{address}"));
+                urls.collect::<Vec<_>>().join(",")
+            }
+        }
+    }
+
+    pub(crate) async fn end(&self) {
+        if let Some(node) = self.node.lock().await.take() {
+            node.shutdown().await;
+        }
+    }
+
+    /// The settings of a store in this role; none for a gateway.
+    fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
+        let mut config = config::node(&self.flags, &self.data_dir, Names::Berth)?;
+        match role {
+            StoreRole::Nothing => return Ok(None),
+            StoreRole::Alone(_) => {}
+            StoreRole::Member(settings) => be_member(&mut config, settings, &self.pages)?,
+        }
+        Ok(Some(config))
+    }
+
+    async fn exchange(&self, role: StoreRole) -> anyhow::Result<()> {
+        let mut node = self.node.lock().await;
+        if self.flags.initial_cluster.is_some()
+            || self.flags.discovery.is_some()
+            || self.flags.discovery_srv.is_some()
+        {
+            bail!(
+                "the store of this host belongs to a cluster that its flags name (--initial-cluster, --discovery): hosts join with \
+                 a store of their own"
+            );
+        }
+        if let Some(node) = node.take() {
+            node.shutdown().await;
+        }
+        match &role {
+            StoreRole::Member(settings) if settings.initial_cluster.is_some() => self.put_aside(BEFORE)?,
+            StoreRole::Alone(false) => self.bring_back()?,
+            StoreRole::Member(_) | StoreRole::Alone(true) | StoreRole::Nothing => {}
+        }
+        if let Some(mut config) = self.config(role)? {
+            config.client_listen = self.addresses();
+            let starting = timeout(LONGEST_START, start(config));
+            let started = starting.await.context("the store did not start in time")??;
+            *node = Some(started);
+        }
+        Ok(())
+    }
+
+    fn beside(&self, name: &str) -> PathBuf {
+        self.data_dir.with_extension(name)
+    }
+
+    /// Keeps what the store has, unless an earlier try has put the true one aside already.
+    fn put_aside(&self, name: &str) -> anyhow::Result<()> {
+        let aside = self.beside(name);
+        if aside.exists() {
+            return remove(&self.data_dir);
+        }
+        moved(&self.data_dir, &aside)
+    }
+
+    /// The data of a member that has left is of no use to anybody; it stays until the next time all the same.
+    fn bring_back(&self) -> anyhow::Result<()> {
+        let (before, left) = (self.beside(BEFORE), self.beside(LEFT));
+        if self.data_dir.join("member").exists() {
+            remove(&left)?;
+            moved(&self.data_dir, &left)?;
+        }
+        moved(&before, &self.data_dir)
+    }
+}
+
+/// A member that other hosts know by its certificate.
+fn be_member(
+    config: &mut NodeConfig,
+    settings: MemberSettings,
+    pages: &Arc<dyn HostPages>,
+) -> anyhow::Result<()> {
+    let MemberSettings {
+        name,
+        port,
+        url,
+        initial_cluster,
+        identity,
+        authority,
+        certificate_name,
+        key,
+        odd_voters,
+    } = settings;
+    let everywhere: IpAddr = if config::has_ipv6() {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    };
+    config.name = name;
+    config.peer_listen = vec![SocketAddr::new(everywhere, port)];
+    config.advertise_peer_urls = vec![url];
+    config.tls.peer_listen = true;
+    config.tls.peer = TlsSettings {
+        cert: Some(identity.clone()),
+        key: Some(identity),
+        trusted_ca: Some(authority),
+        demand: true,
+        any_address: true,
+        name_of_members: Some(certificate_name),
+        ..TlsSettings::default()
+    };
+    config.initial_cluster = initial_cluster
+        .map(|list| {
+            anyhow::Ok(InitialCluster {
+                members: InitialCluster::parse(&list)?,
+                token: "berth-cluster".to_owned(),
+                existing: true,
+            })
+        })
+        .transpose()?;
+    config.hosts = Some(HostsSettings {
+        key,
+        odd_voters,
+        pages: Arc::clone(pages),
+    });
+    Ok(())
+}
+
+async fn start(config: NodeConfig) -> anyhow::Result<Node> {
+    inodes::watch(&config.data_dir);
+    tls::make_own(&config)?;
+    let data_dir = config.data_dir.clone();
+    let node = Node::start(config).await?;
+    let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
+    tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
+    Ok(node)
+}
+
+/// Moves a directory, if it is there.
+fn moved(from: &Path, to: &Path) -> anyhow::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("moving {} to {}", from.display(), to.display()))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn remove(directory: &Path) -> anyhow::Result<()> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("removing {}", directory.display()))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn refused(error: anyhow::Error) -> Refusal {
+    Refusal::unavailable(format!("{error:#}"))
+}
+
+impl StoreHalf for ProcessStore {
+    fn change(&self, to: StoreRole) -> Working<'_, ()> {
+        // A store starts on the thread that asks for it; the others go on.
+        let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.exchange(to)));
+        Box::pin(std::future::ready(exchanged.map_err(refused)))
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn advertise(&self, address: Option<String>) -> Working<'_, ()> {
+        Box::pin(async move {
+            match self.announcing.get() {
+                Some(announcing) => announcing.advertise(address).await.map_err(refused),
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn open_door(&self) -> Working<'_, UnixListener> {
+        let (path, group) = &self.door;
+        Box::pin(async move {
+            let opened = berth_docker_api::bind_socket(path, group.as_deref()).await;
+            opened.map_err(|error| refused(error.into()))
+        })
+    }
+}

@@ -1,0 +1,14 @@
+//! Commands on containers and images.
+
+pub(crate) mod build;
+pub(crate) mod containers;
+pub(crate) mod docker_config;
+pub(crate) mod groups;
+pub(crate) mod images;
+pub(crate) mod output;
+pub(crate) mod prune;
+pub(crate) mod registry;
+pub(crate) mod remedy;
+pub(crate) mod run_request;
+pub(crate) mod stats;
+pub(crate) mod system;

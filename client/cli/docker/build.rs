@@ -1,0 +1,361 @@
+//! `build`: sends a folder to the engine, and shows what it makes of it.
+
+mod contexts;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read, Write};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use berth_engine::{Registries, RegistryOptions, named_to_header};
+use berth_images::{
+    Ignored, LONGEST_DOCKERFILE, PackMode, decode_text, end_archive, pack_directory, pack_text,
+};
+use berth_sdk::{BuildOptions, EngineClient, LineStream};
+use berth_wire::docker::ProgressMessage;
+use serde_json::json;
+use tokio::net::unix::pipe::Receiver;
+
+use crate::args::{BuildArgs, Global, Output};
+use crate::docker::containers::client;
+use crate::docker::docker_config::all_credentials;
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::terminal::{note_part, print_line};
+use contexts::Contexts;
+
+/// The name of a Dockerfile that is not in the folder.
+const OWN_DOCKERFILE: &str = ".dockerfile.berth";
+
+/// What the kernel keeps between the packer and the connection.
+const PIPE: usize = 64 << 10;
+
+/// Secrets in all, in bytes: they travel in the head of the request.
+const MOST_SECRETS: usize = 20 << 10;
+
+/// The longest archive that is fetched for a build, in bytes.
+const LONGEST_REMOTE: u64 = 64 << 30;
+
+/// What is looked at to tell an archive from a Dockerfile.
+const FIRST: u64 = 512;
+
+/// Where an archive shows that it is one, and what stands there.
+const MARK: std::ops::Range<usize> = 257..262;
+const MARKS: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
+
+/// What is sent.
+enum Files {
+    /// A folder without what it leaves out, and a Dockerfile from elsewhere.
+    Folder {
+        path: PathBuf,
+        left_out: Vec<Vec<u8>>,
+        dockerfile: Option<String>,
+    },
+    /// A Dockerfile alone.
+    Text(String),
+    /// An archive, the first bytes of which were read, and the rest of it.
+    Archive(Vec<u8>, Box<dyn Read + Send>),
+}
+
+/// What is no file and no flag.
+#[derive(Debug, Default)]
+pub(crate) struct Given {
+    /// The text of a Dockerfile, in the place of a file.
+    pub(crate) dockerfile: Option<String>,
+    /// Secrets by their ids.
+    pub(crate) secrets: BTreeMap<String, String>,
+}
+
+pub(crate) async fn build(global: &Global, args: BuildArgs) -> Outcome {
+    let id = image(&client(global)?, &args, Given::default()).await?;
+    if let Some(file) = &args.iidfile {
+        let written = fs::write(file, &id);
+        written.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    }
+    match global.output {
+        Output::Json => print_line(&json!({ "Id": id, "Names": args.tag }).to_string())?,
+        Output::Text => print_line(&id)?,
+    }
+    Ok(0)
+}
+
+/// Builds an image and gives its id.
+pub(crate) async fn image(client: &EngineClient, args: &BuildArgs, given: Given) -> Result<String, Failure> {
+    // What people call a Dockerfile that is sent under a name of ours.
+    let shown = match &args.file {
+        _ if given.dockerfile.is_some() => "dockerfile_inline".to_owned(),
+        Some(file) if file.as_os_str() == "-" => "standard input".to_owned(),
+        Some(file) => file.display().to_string(),
+        None => "Dockerfile".to_owned(),
+    };
+    let found = match args.context.to_str().filter(|context| is_remote(context)) {
+        Some(url) => from_url(url, args).await,
+        None => files(args, given.dockerfile),
+    };
+    let (files, dockerfile) = found.map_err(|error| Failure::usage(format!("{error:#}")))?;
+    let options = options(args, dockerfile, given.secrets);
+    let options = options.map_err(|error| Failure::usage(format!("{error:#}")))?;
+    let contexts = Contexts::read(&args.build_context);
+    let contexts = contexts.map_err(|error| Failure::usage(format!("{error:#}")))?;
+    if matches!(files, Files::Archive(..)) && !contexts.is_empty() {
+        return Err(Failure::usage(
+            "--build-context: the files of the build must be a folder, and no archive".to_owned(),
+        ));
+    }
+    let (reader, writer) = io::pipe()?;
+    let packing =
+        std::thread::spawn(move || files.write(&contexts, &mut BufWriter::with_capacity(PIPE, writer)));
+    let archive = Receiver::from_owned_fd(OwnedFd::from(reader))?;
+    let built = client.build(archive, &options).await;
+    let built = match built {
+        Ok(lines) => show(lines, args.quiet).await,
+        Err(error) => Err(error.into()),
+    };
+    let built = built.map_err(|failure| called(failure, &shown));
+    // The engine has stopped reading when it has failed, and said why.
+    match (built, packing.join()) {
+        (Ok(id), Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::new(
+            FAILED,
+            anyhow::Error::new(error).context(format!("{id}: packing the files")),
+        )),
+        (built, _) => built,
+    }
+}
+
+/// A failure that names the Dockerfile as people do.
+fn called(failure: Failure, dockerfile: &str) -> Failure {
+    let error = failure.error.map(|error| {
+        let text = format!("{error:#}");
+        if text.contains(OWN_DOCKERFILE) {
+            anyhow::Error::msg(text.replace(OWN_DOCKERFILE, dockerfile))
+        } else {
+            error
+        }
+    });
+    Failure { error, ..failure }
+}
+
+/// Shows what is said as it comes, and gives the id of the image.
+async fn show(mut lines: LineStream, quiet: bool) -> Result<String, Failure> {
+    let mut id = None;
+    while let Some(message) = lines.next::<ProgressMessage>().await? {
+        if let Some(error) = message.error {
+            let code = message.error_detail.and_then(|detail| detail.code);
+            let code = code
+                .and_then(|code| u8::try_from(code).ok())
+                .filter(|code| *code != 0);
+            return Err(Failure::new(code.unwrap_or(FAILED), anyhow::Error::msg(error)));
+        }
+        let found = message.aux.as_ref().and_then(|aux| aux["ID"].as_str());
+        id = found.map(ToOwned::to_owned).or(id);
+        if !quiet {
+            let status = message.status.map(|status| match message.id {
+                Some(id) => format!("{id}: {status}\n"),
+                None => format!("{status}\n"),
+            });
+            note_part(&message.stream.or(status).unwrap_or_default())?;
+        }
+    }
+    id.ok_or_else(|| Failure::new(FAILED, anyhow::Error::msg("the engine has built nothing")))
+}
+
+/// What is to be sent, and where the Dockerfile is in it.
+fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(Files, String)> {
+    let usual = || "Dockerfile".to_owned();
+    if args.context.as_os_str() == "-" {
+        return from_reader(Box::new(io::stdin()), args);
+    }
+    let folder = &args.context;
+    let whole = fs::canonicalize(folder).with_context(|| folder.display().to_string())?;
+    let (dockerfile, name) = match &args.file {
+        _ if inline.is_some() => (inline, OWN_DOCKERFILE.to_owned()),
+        None => (None, usual()),
+        Some(file) if file.as_os_str() == "-" => {
+            let mut text = Vec::new();
+            io::stdin()
+                .take(LONGEST_DOCKERFILE as u64)
+                .read_to_end(&mut text)?;
+            (Some(decode_text(&text)), OWN_DOCKERFILE.to_owned())
+        }
+        Some(file) => {
+            let found = fs::canonicalize(file).or_else(|_| fs::canonicalize(whole.join(file)));
+            let found = found.with_context(|| file.display().to_string())?;
+            match found.strip_prefix(&whole) {
+                Ok(below) => (None, below.to_string_lossy().into_owned()),
+                Err(_) => (Some(decode_text(&fs::read(&found)?)), OWN_DOCKERFILE.to_owned()),
+            }
+        }
+    };
+    if dockerfile.is_none() && !whole.join(&name).is_file() {
+        anyhow::bail!("{}: there is no such file", whole.join(&name).display());
+    }
+    let own = whole.join(format!("{name}.dockerignore"));
+    let ignored = if own.exists() {
+        own
+    } else {
+        whole.join(".dockerignore")
+    };
+    let files = Files::Folder {
+        left_out: left_out(&whole, &ignored, &name)?,
+        path: whole,
+        dockerfile,
+    };
+    Ok((files, name))
+}
+
+/// What a file says is left out of a folder.
+fn left_out(folder: &Path, ignored: &Path, dockerfile: &str) -> anyhow::Result<Vec<Vec<u8>>> {
+    let text = match fs::read(ignored) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        text => text.with_context(|| ignored.display().to_string())?,
+    };
+    let ignored = Ignored::parse(&decode_text(&text)).with_context(|| ignored.display().to_string())?;
+    let mut left_out = Vec::new();
+    leave_out(folder, "", &ignored, dockerfile, &mut left_out)?;
+    Ok(left_out)
+}
+
+/// Whether a context is on another host.
+fn is_remote(context: &str) -> bool {
+    context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
+}
+
+/// An archive or a Dockerfile on a web server.
+async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(Files, String)> {
+    let path = url.split(['#', '?']).next().unwrap_or_default();
+    let is_file = url.starts_with("http://") || url.starts_with("https://");
+    anyhow::ensure!(
+        is_file && !path.ends_with(".git"),
+        "{url}: repositories are not fetched: clone it, and build the folder"
+    );
+    let registries = Registries::new(RegistryOptions::default());
+    let file = registries.file(url, LONGEST_REMOTE).await?;
+    let (reader, args) = (Box::new(file.into_reader()), args.clone());
+    // It waits for the server.
+    tokio::task::spawn_blocking(move || from_reader(reader, &args)).await?
+}
+
+/// An archive, or a Dockerfile alone.
+fn from_reader(mut reader: Box<dyn Read + Send>, args: &BuildArgs) -> anyhow::Result<(Files, String)> {
+    let mut first = Vec::new();
+    (&mut reader).take(FIRST).read_to_end(&mut first)?;
+    let is_archive = first.get(MARK) == Some(b"ustar") || MARKS.iter().any(|mark| first.starts_with(mark));
+    let name = args.file.as_ref().map(|file| file.to_string_lossy().into_owned());
+    let name = name.unwrap_or_else(|| "Dockerfile".to_owned());
+    if is_archive {
+        return Ok((Files::Archive(first, reader), name));
+    }
+    reader.take(LONGEST_DOCKERFILE as u64).read_to_end(&mut first)?;
+    Ok((Files::Text(decode_text(&first)), "Dockerfile".to_owned()))
+}
+
+/// Notes what is not sent. The engine needs the Dockerfile and `.dockerignore` whatever that says.
+fn leave_out(
+    directory: &Path,
+    below: &str,
+    ignored: &Ignored,
+    dockerfile: &str,
+    left_out: &mut Vec<Vec<u8>>,
+) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let path = format!("{below}{}", entry.file_name().to_string_lossy());
+        let is_needed =
+            path == dockerfile || path == ".dockerignore" || dockerfile.starts_with(&format!("{path}/"));
+        let is_directory = entry.file_type()?.is_dir();
+        if ignored.has(&path) && !is_needed && !(is_directory && ignored.takes_back()) {
+            left_out.push(path.into_bytes());
+        } else if is_directory {
+            leave_out(&entry.path(), &format!("{path}/"), ignored, dockerfile, left_out)?;
+        }
+    }
+    Ok(())
+}
+
+impl Files {
+    fn write(self, contexts: &Contexts, writer: &mut dyn Write) -> io::Result<()> {
+        match self {
+            Self::Folder {
+                path,
+                left_out,
+                dockerfile,
+            } => {
+                let left_out: Vec<&[u8]> = left_out.iter().map(Vec::as_slice).collect();
+                let folder = File::open(path)?;
+                pack_directory(folder.into(), b"", PackMode::Everything, &left_out, None, writer)?;
+                if let Some(text) = dockerfile {
+                    pack_text(OWN_DOCKERFILE, &text, writer)?;
+                }
+                contexts.write(writer)?;
+                end_archive(writer)
+            }
+            Self::Text(text) => {
+                pack_text("Dockerfile", &text, writer)?;
+                contexts.write(writer)?;
+                end_archive(writer)
+            }
+            Self::Archive(first, mut rest) => {
+                writer.write_all(&first)?;
+                io::copy(&mut rest, writer)?;
+                writer.flush()
+            }
+        }
+    }
+}
+
+fn options(
+    args: &BuildArgs,
+    dockerfile: String,
+    given: BTreeMap<String, String>,
+) -> anyhow::Result<BuildOptions> {
+    let pair = |text: &String| match text.split_once('=') {
+        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
+        None => (text.clone(), std::env::var(text).ok()),
+    };
+    let labels = args.label.iter().map(|text| {
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        (name.to_owned(), value.to_owned())
+    });
+    let secrets = secrets(&args.secret, given)?;
+    Ok(BuildOptions {
+        dockerfile,
+        names: args.tag.clone(),
+        arguments: args.build_arg.iter().map(pair).collect(),
+        labels: labels.collect(),
+        target: args.target.clone(),
+        network: args.network.clone(),
+        hosts: args.add_host.clone(),
+        no_cache: args.no_cache,
+        pull: args.pull,
+        platform: args.platform.clone(),
+        registries: Some(named_to_header(&all_credentials())),
+        secrets: (!secrets.is_empty()).then(|| named_to_header(&secrets)),
+    })
+}
+
+/// What is given, and what the flags name, by id.
+fn secrets(
+    flags: &[String],
+    mut secrets: BTreeMap<String, String>,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    for flag in flags {
+        let parts: BTreeMap<&str, &str> = flag.split(',').filter_map(|part| part.split_once('=')).collect();
+        let part = |names: [&str; 2]| names.iter().find_map(|name| parts.get(name)).copied();
+        let id = part(["id", "id"]).with_context(|| format!("--secret {flag}: id=ID is missing"))?;
+        let text = match (part(["src", "source"]), part(["env", "env"])) {
+            (Some(file), _) => fs::read_to_string(file).with_context(|| format!("--secret {flag}"))?,
+            (None, name) => {
+                let name = name.unwrap_or(id);
+                std::env::var(name).with_context(|| format!("--secret {flag}: {name}"))?
+            }
+        };
+        secrets.insert(id.to_owned(), text);
+    }
+    let size: usize = secrets.values().map(String::len).sum();
+    anyhow::ensure!(
+        size <= MOST_SECRETS,
+        "--secret: {size} bytes are more than {MOST_SECRETS}"
+    );
+    Ok(secrets)
+}

@@ -1,0 +1,155 @@
+//! run and create; texts and exit codes are docker's.
+
+use std::fs::File;
+use std::io::Write;
+
+use berth_sdk::{AttachStreams, EngineClient, SdkError, Size, WaitCondition};
+use berth_wire::docker::{CreateResponse, DetachKeys};
+use serde_json::json;
+
+use super::client;
+use super::session::{Session, SessionEnd, SessionTarget, lacks_terminal};
+use crate::args::{Global, Output, RunArgs};
+use crate::config_file::text_of;
+use crate::docker::registry::pull_for;
+use crate::docker::run_request::{Environment, Streams, create_request};
+use crate::exit::{self, ENGINE_REFUSES, Failure, Outcome};
+use crate::terminal::{Forwarded, print_line, report};
+
+/// What docker's client says where -it is used without a terminal.
+const NO_TTY: &str = "the input device is not a TTY";
+
+fn refused(error: impl Into<anyhow::Error>) -> Failure {
+    Failure::new(ENGINE_REFUSES, error)
+}
+
+pub(crate) async fn run(global: &Global, args: RunArgs) -> Outcome {
+    let keys = DetachKeys::parse(args.detach_keys.as_deref().unwrap_or_default()).map_err(refused)?;
+    if !args.detach && lacks_terminal(args.tty, args.interactive) {
+        return Err(refused(anyhow::Error::msg(NO_TTY)));
+    }
+    let (client, created) = make(global, &args).await?;
+    if !args.detach {
+        return foreground(&client, &created.id, &args, keys).await;
+    }
+    client.start(&created.id).await.map_err(exit::start)?;
+    said(global, &created)
+}
+
+pub(crate) async fn create(global: &Global, args: RunArgs) -> Outcome {
+    let (_, created) = make(global, &args).await.map_err(|failure| Failure {
+        code: exit::FAILED,
+        ..failure
+    })?;
+    said(global, &created)
+}
+
+fn said(global: &Global, created: &CreateResponse) -> Outcome {
+    match global.output {
+        Output::Json => print_line(&json!({ "Id": created.id }).to_string())?,
+        Output::Text => print_line(&created.id)?,
+    }
+    Ok(0)
+}
+
+async fn make(global: &Global, args: &RunArgs) -> Result<(EngineClient, CreateResponse), Failure> {
+    let around = Environment {
+        variable: &|name| std::env::var(name).ok(),
+        file: &|path| text_of(path),
+    };
+    let mut request = create_request(args, &around).map_err(refused)?;
+    if let Some(size) = Size::of_stdout().filter(|_| args.tty) {
+        request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
+    }
+    let client = client(global).map_err(|failure| Failure {
+        code: ENGINE_REFUSES,
+        ..failure
+    })?;
+    // Made first: a file that is there already must not cost a container.
+    let cidfile = args
+        .cidfile
+        .as_ref()
+        .map(File::create_new)
+        .transpose()
+        .map_err(refused)?;
+    if args.more.pull == "always" {
+        pull_for(&client, args.image(), args.more.quiet)
+            .await
+            .map_err(as_refused)?;
+    }
+    let created = match client.create(args.name.as_deref(), &request).await {
+        Err(error) if args.more.pull == "missing" && is_missing_image(&error) => {
+            pull_for(&client, args.image(), args.more.quiet)
+                .await
+                .map_err(as_refused)?;
+            client.create(args.name.as_deref(), &request).await
+        }
+        created => created,
+    };
+    let created = created.map_err(refused)?;
+    for warning in &created.warnings {
+        report(&format!("warning: {warning}"));
+    }
+    if let Some(mut file) = cidfile {
+        file.write_all(created.id.as_bytes()).map_err(refused)?;
+    }
+    Ok((client, created))
+}
+
+/// What the engine says of an image that it has not; everything else that is not there has other words.
+fn is_missing_image(error: &SdkError) -> bool {
+    error.engine_status() == Some(404) && error.to_string().contains("No such image")
+}
+
+fn as_refused(failure: Failure) -> Failure {
+    Failure {
+        code: ENGINE_REFUSES,
+        ..failure
+    }
+}
+
+/// Attach and wait come before the start, so that neither output nor end can be missed.
+pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, keys: DetachKeys) -> Outcome {
+    let signals = args.more.sig_proxy.then(Forwarded::new);
+    let mut signals = signals.transpose().map_err(refused)?;
+    let attached = Streams::of(args);
+    let streams = AttachStreams {
+        stdin: attached.stdin && args.interactive,
+        stdout: attached.stdout,
+        stderr: attached.stderr,
+    };
+    let attached = client
+        .attach(id, streams, args.detach_keys.as_deref())
+        .await
+        .map_err(refused)?;
+    let condition = if args.rm {
+        WaitCondition::Removed
+    } else {
+        WaitCondition::NextExit
+    };
+    let wait = client.wait(id, condition).await.map_err(refused)?;
+    client.start(id).await.map_err(exit::start)?;
+    let session = Session {
+        client,
+        of: SessionTarget::Container(id),
+        tty: args.tty,
+        stdin: streams.stdin,
+        keys,
+    };
+    if session.run(attached, signals.as_mut()).await? == SessionEnd::Left {
+        return Ok(0);
+    }
+    let mut code = std::pin::pin!(wait.code());
+    loop {
+        let signal = async {
+            match &mut signals {
+                Some(signals) => signals.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            code = &mut code => return code.map(exit::of_container).map_err(refused),
+            signal = signal => session.forward(signal).await,
+        }
+    }
+}

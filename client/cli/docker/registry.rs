@@ -1,0 +1,225 @@
+//! pull, push, search, login, logout, save, load and history; texts are docker's.
+
+use std::io::IsTerminal as _;
+use std::path::Path;
+
+use anyhow::Context as _;
+use berth_engine::{Credentials, Reference, login_key, searched_registry};
+use berth_sdk::{EngineClient, PullOptions};
+use serde_json::json;
+use tokio::io::AsyncRead;
+
+use crate::args::{
+    Global, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs, SearchArgs,
+};
+use crate::docker::containers::{client, filters, now, width};
+use crate::docker::docker_config;
+use crate::docker::docker_config::DockerConfig;
+use crate::docker::output;
+use crate::exit::{Failure, Outcome};
+use crate::password;
+use crate::progress::Progress;
+use crate::terminal::{note, print, print_line, report};
+
+/// Who logged in to a registry, as the engine takes it.
+pub(crate) fn credentials_for(registry: &str) -> Option<String> {
+    docker_config::credentials_for(registry).map(|credentials| credentials.to_header())
+}
+
+pub(crate) fn named(text: &str) -> Result<Reference, Failure> {
+    Ok(Reference::parse(text)?)
+}
+
+pub(crate) async fn pull(global: &Global, args: PullArgs) -> Outcome {
+    let name = named(&args.image)?;
+    let options = PullOptions {
+        credentials: credentials_for(name.registry()),
+        reference: args.image,
+        all_tags: args.all_tags,
+        platform: args.platform,
+    };
+    let messages = client(global)?.pull(&options).await?;
+    Progress::new(args.quiet).follow(messages).await?;
+    said(
+        global,
+        &if options.all_tags {
+            name.name()
+        } else {
+            name.to_string()
+        },
+    )
+}
+
+fn said(global: &Global, name: &str) -> Outcome {
+    match global.output {
+        Output::Json => print_line(&json!({ "Name": name }).to_string())?,
+        Output::Text => print_line(name)?,
+    }
+    Ok(0)
+}
+
+pub(crate) async fn search(global: &Global, args: SearchArgs) -> Outcome {
+    let credentials = credentials_for(searched_registry(&args.term));
+    let wanted = filters(&args.filter)?;
+    let client = client(global)?;
+    let found = client.search(&args.term, args.limit, &wanted, credentials.as_deref());
+    let found = found.await?;
+    match global.output {
+        Output::Json => print_line(&serde_json::to_string(&found)?)?,
+        Output::Text => print(&output::found(&found, width(args.no_trunc)))?,
+    }
+    Ok(0)
+}
+
+/// Gets the image of a container that is to be made, with a word about it.
+pub(crate) async fn pull_for(client: &EngineClient, image: &str, quiet: bool) -> Result<(), Failure> {
+    let name = named(image)?;
+    if !quiet {
+        note(&format!("Unable to find image '{}' locally", name.familiar()));
+    }
+    let options = PullOptions {
+        credentials: credentials_for(name.registry()),
+        reference: image.to_owned(),
+        ..PullOptions::default()
+    };
+    let messages = client.pull(&options).await?;
+    Progress::new(quiet).follow(messages).await.map(drop)
+}
+
+pub(crate) async fn push(global: &Global, args: PushArgs) -> Outcome {
+    let name = named(&args.image)?;
+    let credentials = credentials_for(name.registry());
+    let messages = client(global)?
+        .push(&args.image, args.all_tags, credentials.as_deref())
+        .await?;
+    Progress::new(args.quiet).follow(messages).await?;
+    said(
+        global,
+        &if args.all_tags {
+            name.name()
+        } else {
+            name.to_string()
+        },
+    )
+}
+
+pub(crate) async fn save(global: &Global, args: SaveArgs) -> Outcome {
+    if args.file.is_none() && std::io::stdout().is_terminal() {
+        return Err(Failure::usage(
+            "an archive does not belong on a terminal: name a file with -o, or use a pipe".to_owned(),
+        ));
+    }
+    let mut archive = client(global)?.save(&args.images).await?;
+    let mut out: Box<dyn std::io::Write> = match &args.file {
+        None => Box::new(std::io::stdout().lock()),
+        Some(file) => {
+            let made = std::fs::File::create(file);
+            Box::new(made.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?)
+        }
+    };
+    while let Some(bytes) = archive.next().await? {
+        out.write_all(&bytes)?;
+    }
+    out.flush()?;
+    Ok(0)
+}
+
+pub(crate) async fn load(global: &Global, args: LoadArgs) -> Outcome {
+    let archive: Box<dyn AsyncRead + Send + Unpin> = match args.input.as_deref() {
+        None if std::io::stdin().is_terminal() => {
+            return Err(Failure::usage(
+                "the archive is missing: name a file with -i, or use a pipe".to_owned(),
+            ));
+        }
+        None => Box::new(tokio::io::stdin()),
+        Some(path) => Box::new(open(path).await?),
+    };
+    let messages = client(global)?.load(archive, args.quiet).await?;
+    let loaded = Progress::new(args.quiet).follow(messages).await?;
+    let lines = loaded.into_iter().filter_map(|message| message.stream);
+    print(&lines.collect::<String>())?;
+    Ok(0)
+}
+
+async fn open(path: &Path) -> Result<tokio::fs::File, Failure> {
+    let file = tokio::fs::File::open(path).await;
+    file.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
+}
+
+pub(crate) async fn history(global: &Global, args: HistoryArgs) -> Outcome {
+    let steps = client(global)?.history(&args.image).await?;
+    let shown = width(args.no_trunc);
+    match global.output {
+        Output::Json => print_line(&serde_json::to_string(&steps)?)?,
+        Output::Text if args.quiet => {
+            for step in &steps {
+                print_line(&output::id(&step.id, shown))?;
+            }
+        }
+        Output::Text => print(&output::history(&steps, shown, now()))?,
+    }
+    Ok(0)
+}
+
+pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
+    let serveraddress = login_key(args.server.as_deref().unwrap_or_default()).to_owned();
+    let say = |text: &str| crate::terminal::note_part(text);
+    let username = match args.username {
+        Some(username) => username,
+        None if args.password_stdin => {
+            return Err(Failure::usage("--password-stdin needs --username".to_owned()));
+        }
+        None => {
+            say("Username: ")?;
+            let mut line = String::new();
+            std::io::stdin().read_line(&mut line)?;
+            line.trim().to_owned()
+        }
+    };
+    if username.is_empty() {
+        return Err(Failure::usage("a login needs a user".to_owned()));
+    }
+    let password = match args.password {
+        Some(password) => {
+            report("others may see a password on the command line; --password-stdin hides it");
+            password
+        }
+        None if args.password_stdin => std::io::read_to_string(std::io::stdin())?
+            .trim_end_matches(['\r', '\n'])
+            .to_owned(),
+        None => password::ask("Password: ", say)?,
+    };
+    let mut credentials = Credentials {
+        username,
+        password,
+        serveraddress,
+        ..Credentials::default()
+    };
+    let answer = client(global)?
+        .login(&serde_json::to_value(&credentials)?)
+        .await?;
+    credentials.identitytoken = answer.identity_token;
+    let kept = DockerConfig::read()
+        .and_then(|mut config| config.keep(&credentials))
+        .context("the login was right, and is not kept");
+    if let Some(path) = kept.map_err(|error| Failure::usage(format!("{error:#}")))? {
+        report(&format!(
+            "the password is kept as it is in {}; \"credsStore\" there names a program that hides it",
+            path.display()
+        ));
+    }
+    print_line(&answer.status)?;
+    Ok(0)
+}
+
+pub(crate) fn logout(args: &LogoutArgs) -> Outcome {
+    let key = login_key(args.server.as_deref().unwrap_or_default());
+    let forgotten = DockerConfig::read().and_then(|mut config| config.forget(key));
+    let words = if forgotten.map_err(|error| Failure::usage(format!("{error:#}")))? {
+        "Removing login credentials for"
+    } else {
+        "Not logged in to"
+    };
+    print_line(&format!("{words} {key}"))?;
+    Ok(0)
+}

@@ -1,0 +1,67 @@
+//! version and info.
+
+use berth_sdk::EtcdClient;
+use serde_json::json;
+
+use crate::args::{Global, InfoArgs, Output};
+use crate::docker::containers::client;
+use crate::docker::output;
+use crate::docker::remedy;
+use crate::exit::{FAILED, Outcome};
+use crate::format::Format;
+use crate::terminal::{print, print_line, report};
+
+/// This program's version.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The versions of everything that answers. Fails when neither engine nor store does.
+pub(crate) async fn version(global: &Global, store: &EtcdClient, args: InfoArgs) -> Outcome {
+    let client = client(global)?;
+    let (engine, store) = tokio::join!(client.version(), store.version());
+    let code = if engine.is_err() && store.is_err() {
+        FAILED
+    } else {
+        0
+    };
+    if let Some(template) = &args.template {
+        // docker's words for what it prints.
+        let document =
+            json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
+        print(&Format::new(template)?.document(&document)?)?;
+        return Ok(code);
+    }
+    if global.output == Output::Json {
+        let document = json!({ "Client": VERSION, "Engine": engine.ok(), "Store": store.ok() });
+        print_line(&document.to_string())?;
+        return Ok(code);
+    }
+    print_line(&format!("client: berth {VERSION}"))?;
+    match engine {
+        Ok(engine) => print_line(&format!(
+            "engine: {} (API {}, {} or newer)",
+            engine.version, engine.api_version, engine.min_api_version
+        ))?,
+        Err(error) => report(&format!("engine: {}", remedy::with_remedy(&error.into()))),
+    }
+    match store {
+        Ok(store) => print_line(&format!(
+            "store: {} (cluster {})",
+            store.etcdserver, store.etcdcluster
+        ))?,
+        Err(error) => report(&format!("store: {}", remedy::with_remedy(&error.into()))),
+    }
+    Ok(code)
+}
+
+pub(crate) async fn info(global: &Global, args: InfoArgs) -> Outcome {
+    let info = client(global)?.info().await?;
+    if let Some(template) = &args.template {
+        print(&Format::new(template)?.document(&info)?)?;
+        return Ok(0);
+    }
+    match global.output {
+        Output::Json => print_line(&serde_json::to_string(&info)?)?,
+        Output::Text => print(&output::info(&info))?,
+    }
+    Ok(0)
+}

@@ -1,0 +1,216 @@
+//! What `berth` alone and `berth --help` show: the commands that most people need, and all of them by what they are for.
+
+pub(crate) mod hello;
+pub(crate) mod hints;
+pub(crate) mod manual;
+
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _};
+
+use clap::builder::{StyledStr, Styles};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Command, CommandFactory as _, Error};
+
+use crate::args::Cli;
+use crate::terminal::{note_part, print};
+
+/// The usage line of the program itself.
+const USAGE: &str = "berth [OPTIONS] <COMMAND>";
+
+/// Where lines are broken on wide terminals.
+const WIDTH: usize = 110;
+
+/// What is shown without a word.
+const FIRST: [&str; 10] = [
+    "demo", "dev", "run", "ps", "logs", "stop", "compose", "set", "get", "lookup",
+];
+
+/// All commands. The order within a group is that of how often they are needed.
+const GROUPS: [(&str, &[&str]); 9] = [
+    ("Servers", &["demo", "dev", "store", "engine", "proxy"]),
+    ("Several hosts", &["up", "join", "leave", "hosts"]),
+    (
+        "Containers",
+        &[
+            "run", "ps", "logs", "exec", "stop", "start", "restart", "rm", "inspect", "compose", "stats",
+            "top", "port", "cp", "kill", "pause", "unpause", "attach", "wait", "create", "rename", "diff",
+            "commit", "events",
+        ],
+    ),
+    (
+        "Images",
+        &[
+            "images", "pull", "build", "push", "tag", "rmi", "save", "load", "import", "history", "search",
+            "login", "logout",
+        ],
+    ),
+    (
+        "Engine",
+        &["info", "system", "container", "image", "volume", "network"],
+    ),
+    (
+        "Keys",
+        &[
+            "set",
+            "get",
+            "ls",
+            "tree",
+            "watch",
+            "mk",
+            "update",
+            "mkdir",
+            "setdir",
+            "updatedir",
+            "rmdir",
+            "exec-watch",
+            "export",
+        ],
+    ),
+    (
+        "Services",
+        &[
+            "lookup",
+            "why",
+            "register",
+            "ambassador",
+            "template",
+            "notify",
+            "lock",
+            "elect",
+        ],
+    ),
+    (
+        "Store",
+        &[
+            "cluster-health",
+            "member",
+            "backup",
+            "restore",
+            "user",
+            "role",
+            "auth",
+            "cert",
+        ],
+    ),
+    ("Others", &["version", "completion", "help"]),
+];
+
+/// Shows the help of the program itself in the place of the parser's; `false` if it is not that which was asked for.
+pub(crate) fn show(error: &Error) -> io::Result<bool> {
+    let is_wish = error.kind() == ErrorKind::DisplayHelp;
+    if !is_wish && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+        || !error.render().to_string().contains(&format!("Usage: {USAGE}\n"))
+    {
+        return Ok(false);
+    }
+    if is_wish {
+        print(&text(&all(), io::stdout().is_terminal()))?;
+    } else {
+        note_part(&text(&first(), io::stderr().is_terminal()))?;
+    }
+    Ok(true)
+}
+
+fn text(help: &StyledStr, is_terminal: bool) -> String {
+    let has_colours = is_terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    if has_colours {
+        help.ansi().to_string()
+    } else {
+        help.to_string()
+    }
+}
+
+/// The commands that most people need.
+fn first() -> StyledStr {
+    list(&FIRST)
+        .about("Service discovery and containers in one binary")
+        .override_usage(USAGE)
+        .after_help("`berth --help` shows all commands, and `berth COMMAND --help` the flags of one.")
+        .help_template("{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}{after-help}")
+        .render_help()
+}
+
+/// All commands by groups, and the flags that stand in front of them.
+fn all() -> StyledStr {
+    let mut groups = String::new();
+    let header = *Styles::styled().get_header();
+    for (title, names) in GROUPS {
+        let commands = list(names).help_template("{subcommands}").render_help();
+        let commands = commands.ansi().to_string();
+        // Nothing fails that writes into memory.
+        let _ = write!(groups, "{header}{title}:{header:#}\n{}\n\n", commands.trim_end());
+    }
+    let whole = Cli::command();
+    let about = whole.get_long_about().cloned().unwrap_or_default();
+    whole
+        .about(about)
+        .mut_subcommands(|command| command.hide(true))
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .arg(
+            Arg::new("help")
+                .short('h')
+                .long("help")
+                .action(ArgAction::Help)
+                .help("Print this, or behind a command what there is to say about it"),
+        )
+        .override_usage(USAGE)
+        .before_help(groups.trim_end().to_owned())
+        .help_template("{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}")
+        .render_help()
+}
+
+/// A program with these commands only.
+fn list(names: &[&str]) -> Command {
+    let whole = Cli::command();
+    let help = Command::new("help").about("Print the help of a command");
+    let known = names.iter().enumerate().filter_map(|(place, name)| {
+        let own = (*name == "help").then_some(&help);
+        let command = whole.find_subcommand(name).or(own)?;
+        Some(command.clone().display_order(place))
+    });
+    Command::new("berth")
+        .max_term_width(WIDTH)
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .subcommands(known)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let named: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
+        let whole = Cli::command();
+        for command in whole.get_subcommands().filter(|command| !command.is_hide_set()) {
+            let count = named.iter().filter(|name| **name == command.get_name()).count();
+            assert_eq!(count, 1, "{}", command.get_name());
+        }
+        for name in named.iter().chain(&FIRST).filter(|name| **name != "help") {
+            assert!(whole.find_subcommand(name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn help_is_short_at_first() {
+        let first = first().to_string();
+        assert!(
+            first.lines().count() < 25 && first.contains("\n  lookup "),
+            "{first}"
+        );
+        let all = all().to_string();
+        for part in [
+            "Usage: berth [OPTIONS] <COMMAND>\n",
+            "\nImages:\n  images ",
+            "\nConnections:\n",
+            "--endpoints",
+        ] {
+            assert!(all.contains(part), "{part} is missing in\n{all}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What to type instead of words that make no sense, where the parser's own tips do not know it.
+
+mod foreign;
+
+use std::ffi::OsString;
+
+use clap::builder::StyledStr;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, CommandFactory as _, Error};
+
+use crate::args::Cli;
+
+/// Commands that are named as examples.
+const NAMED: usize = 3;
+
+/// What to say instead of the parser's own words.
+pub(crate) fn hint(error: &Error, words: &[OsString]) -> Option<String> {
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return misplaced(error, words);
+    }
+    match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(name)) if path(error).is_empty() => foreign::command(name),
+        Some(_) | None => None,
+    }
+}
+
+/// The commands within commands that an error is about, as its usage line has them.
+fn path(error: &Error) -> Vec<String> {
+    let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else {
+        return Vec::new();
+    };
+    let whole = Cli::command();
+    let mut command = &whole;
+    let mut path = Vec::new();
+    let usage = usage.to_string();
+    for word in usage
+        .split_whitespace()
+        .skip_while(|word| *word != "berth")
+        .skip(1)
+    {
+        let Some(inner) = command.find_subcommand(word) else {
+            break;
+        };
+        path.push(word.to_owned());
+        command = inner;
+    }
+    path
+}
+
+/// The error with a usage line that shows what has to be typed. The parser's own also shows what variables have set.
+pub(crate) fn with_short_usage(mut error: Error) -> Error {
+    if error.get(ContextKind::Usage).is_some() {
+        let mut whole = Cli::command();
+        whole.build();
+        if let Some(usage) = usage(&mut whole, &path(&error)) {
+            error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
+        }
+    }
+    error
+}
+
+fn usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
+    match path.split_first() {
+        None => Some(command.render_usage()),
+        Some((name, rest)) => usage(command.find_subcommand_mut(name)?, rest),
+    }
+}
+
+/// Flags on the wrong side of their command, and those of other programs. The parser knows the flags in front of a command only.
+fn misplaced(error: &Error, words: &[OsString]) -> Option<String> {
+    if error.kind() != ErrorKind::UnknownArgument {
+        return None;
+    }
+    let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else {
+        return None;
+    };
+    let cli = Cli::command();
+    let before = words
+        .iter()
+        .skip(1)
+        .take_while(|word| !word.to_string_lossy().starts_with(flag.as_str()));
+    let command = before
+        .into_iter()
+        .find(|word| cli.find_subcommand(word).is_some());
+    let has = |command: &&Command| {
+        command.get_arguments().any(|argument| {
+            let long = argument
+                .get_long()
+                .is_some_and(|name| flag.strip_prefix("--") == Some(name));
+            let short = argument
+                .get_short()
+                .is_some_and(|letter| *flag == format!("-{letter}"));
+            long || short
+        })
+    };
+    if let Some(command) = command {
+        let command = command.to_string_lossy();
+        return has(&&cli)
+            .then(|| format!("{flag} stands in front of the command: berth {flag} … {command} …"))
+            .or_else(|| foreign::flag(&command, flag));
+    }
+    let commands: Vec<&str> = cli.get_subcommands().filter(has).map(Command::get_name).collect();
+    let (first, rest) = commands.split_first()?;
+    let mut text = format!("{flag} stands behind its command: berth {first} {flag} …");
+    if !rest.is_empty() {
+        let more = if rest.len() > NAMED { ", …" } else { "" };
+        let rest: Vec<&str> = rest.iter().take(NAMED).copied().collect();
+        text += &format!(" (also {}{more})", rest.join(", "));
+    }
+    Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn flags_on_the_wrong_side_of_a_command() {
+        let check = |line: &str| {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let error = Cli::try_parse_from(&words)
+                .map(drop)
+                .expect_err("no such flag there");
+            misplaced(&error, &words)
+        };
+        let hint = check("berth --data-dir /x dev").expect("a flag of some commands");
+        assert!(
+            hint.starts_with("--data-dir stands behind its command: berth "),
+            "{hint}"
+        );
+        assert_eq!(check("berth --nonsense dev"), None);
+        assert_eq!(check("berth get --data-dir /x"), None);
+        let hint = check("berth get --ca-file ca.pem /x").expect("a flag of all commands for keys");
+        assert_eq!(
+            hint,
+            "--ca-file stands in front of the command: berth --ca-file … get …"
+        );
+    }
+}

@@ -1,0 +1,157 @@
+//! `up`, `join`, `leave` and `hosts`: asked of the process that runs on this host.
+
+use std::path::Path;
+
+use berth_wire::cluster::{HostRow, JoinRequest};
+
+use crate::args::{ClusterCommand, Global, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output};
+use crate::docker::containers::{client, each};
+use crate::docker::output;
+use crate::exit::{Failure, Outcome};
+use crate::terminal::{note, print, print_line};
+
+/// Whoever types `up` beside one of these means something else as a rule.
+const COMPOSE_FILES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yaml",
+    "docker-compose.yml",
+];
+
+pub(crate) async fn run(global: &Global, command: ClusterCommand) -> Outcome {
+    match command {
+        ClusterCommand::Up(args) => up(global, &args).await,
+        ClusterCommand::Join(args) => join(global, args).await,
+        ClusterCommand::Leave => leave(global).await,
+        ClusterCommand::Hosts(args) => hosts(global, args).await,
+    }
+}
+
+async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
+    let engine = client(global)?;
+    let is_in_one = engine.hosts().await.is_ok_and(|hosts| !hosts.is_empty());
+    if !is_in_one {
+        if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
+            return Err(Failure::usage(format!(
+                "berth up makes this host the first of a cluster. To start what is in {file}: berth compose up. If you mean the \
+                 cluster, run it in another folder"
+            )));
+        }
+        engine.up(&args.listen_addr, &args.advertise_addr).await?;
+    }
+    if args.new_token {
+        engine.withdraw_join_token().await?;
+    }
+    let token = engine.join_token().await?;
+    if !is_in_one {
+        note("this host is the first of a cluster. To add another one, run there:");
+    }
+    print_line(&format!("berth join {token}"))?;
+    if !is_in_one {
+        note(
+            "for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock",
+        );
+    }
+    Ok(0)
+}
+
+async fn join(global: &Global, args: JoinArgs) -> Outcome {
+    let engine = client(global)?;
+    let request = JoinRequest {
+        listen_addr: args.listen_addr,
+        advertise_addr: args.advertise_addr,
+        remote_addrs: args.remote_addr,
+        // It may have been copied in pieces.
+        join_token: args.token.concat(),
+        keep_keys: args.keep_keys,
+        drop_keys: args.drop_keys,
+    };
+    engine.join(&request).await?;
+    let hosts = engine.hosts().await?;
+    let own = hosts.iter().find(|host| host.is_own);
+    let name = own.map_or("this host", |own| own.host.name.as_str());
+    note(&format!(
+        "{name} belongs to the cluster. berth hosts lists all hosts"
+    ));
+    note("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
+    say_what_two_can(&hosts);
+    Ok(0)
+}
+
+/// Two hosts are no majority without one of them.
+fn say_what_two_can(hosts: &[HostRow]) {
+    let voters = hosts.iter().filter(|row| row.has_vote == Some(true));
+    let voters: Vec<&str> = voters.map(|row| row.host.name.as_str()).collect();
+    let needed = match voters[..] {
+        [one] if hosts.len() == 2 => format!("{one} is"),
+        // A third one has left.
+        [_, _] => "both are".to_owned(),
+        _ => return,
+    };
+    note(&format!(
+        "with two hosts the store takes writes only while {needed} there; with three, any one of them may be lost"
+    ));
+}
+
+async fn leave(global: &Global) -> Outcome {
+    client(global)?.leave().await?;
+    note("this host is on its own again; its containers go on");
+    Ok(0)
+}
+
+async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
+    let engine = client(global)?;
+    if let Some(HostsCommand::Rm { hosts, force }) = args.command {
+        let remove = async |host: &str| engine.remove_host(host, force).await;
+        return each(global, &hosts, "removed", remove).await;
+    }
+    let hosts = engine.hosts().await?;
+    if global.output == Output::Json {
+        print_line(&serde_json::to_string(&hosts)?)?;
+        return Ok(0);
+    }
+    if hosts.is_empty() {
+        return Err(Failure::usage(
+            "this host belongs to no cluster: berth up makes one, berth join joins one".to_owned(),
+        ));
+    }
+    print(&table(&hosts))?;
+    say_what_two_can(&hosts);
+    Ok(0)
+}
+
+fn table(hosts: &[HostRow]) -> String {
+    let head = [
+        "NAME",
+        "ADDRESS",
+        "STATE",
+        "STORE",
+        "CONTAINERS",
+        "CPUS",
+        "LOAD",
+        "MEMORY FREE",
+        "VERSION",
+    ];
+    let lines = hosts.iter().map(|row| {
+        let host = &row.host;
+        let size = |bytes: u64| output::size(i64::try_from(bytes).unwrap_or(i64::MAX));
+        vec![
+            format!("{}{}", host.name, if row.is_own { " *" } else { "" }),
+            host.address.clone(),
+            row.silent
+                .map_or_else(|| "ready".to_owned(), |seconds| format!("silent for {seconds} s")),
+            match row.has_vote {
+                Some(false) => "copy",
+                _ if host.is_member => "member",
+                _ => "gateway",
+            }
+            .to_owned(),
+            format!("{}/{}", row.running, row.containers),
+            host.cpus.to_string(),
+            format!("{:.2}", row.load),
+            format!("{} of {}", size(row.memory_free), size(host.memory)),
+            host.version.clone(),
+        ]
+    });
+    output::columns(&head, lines)
+}

@@ -1,0 +1,163 @@
+//! `berth elect`: one leader among many. The leader module of the server is used where it has one; elsewhere it is a key with
+//! a time to live, which holds the leader's name.
+
+mod in_key;
+mod in_module;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use berth_sdk::{EtcdClient, key_path};
+use tokio::time::timeout;
+
+use crate::args::ElectArgs;
+use crate::child::Signals;
+use crate::exit::{self, Failure, Outcome};
+use crate::keys::kv::Session;
+use crate::keys::store_module::has_module;
+use crate::lease::{Lease, Renewal};
+use crate::terminal::{print_line, report};
+use berth_discovery::follow::{Files, Follower, Patience, Wait};
+use in_key::KeyCandidate;
+use in_module::ModuleCandidate;
+
+/// Each leader is printed at once.
+const AT_ONCE: Wait = Wait {
+    quiet: Duration::ZERO,
+    longest: Duration::ZERO,
+};
+
+/// One who stands for election.
+trait Candidate {
+    /// Waits until this one leads. After a future that was dropped, [`Candidate::step_down`] is needed.
+    async fn stand(&self) -> Result<Lease, Failure>;
+
+    /// Leads longer.
+    async fn renew(&self, client: &EtcdClient) -> Renewal;
+
+    /// Lets another one lead; the error is why that has to wait for the end of the time.
+    async fn step_down(&self) -> Result<(), String>;
+}
+
+pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
+    let mut signals = Signals::new()?;
+    let client = session.client();
+    let path = key_path("/mod/v2/leader", &args.key);
+    let has_module = tokio::select! {
+        has_module = async { has_module(client, &path, &mut Patience::saying(report)).await } => has_module,
+        received = signals.next() => return Ok(received.map(|_| 0)?),
+    };
+    // The first value there is the leader's name.
+    let observed = if has_module {
+        in_module::queue(&args.key)
+    } else {
+        args.key.clone()
+    };
+    let mut leaders = Leaders {
+        follower: Follower::new(client, vec![observed], AT_ONCE).saying(report),
+        shown: None,
+    };
+    let Some(name) = args.name.filter(|_| !args.listen) else {
+        return tokio::select! {
+            never = leaders.observe(None) => match never? {},
+            received = signals.next() => Ok(received.map(|_| 0)?),
+        };
+    };
+    // The candidate says when the store is away.
+    leaders.follower = leaders.follower.silent();
+    let (name, ttl) = (name.as_str(), args.ttl);
+    if has_module {
+        let candidate = ModuleCandidate {
+            client,
+            path,
+            name,
+            ttl,
+        };
+        take_part(client, &candidate, (name, ttl), leaders, &mut signals).await
+    } else {
+        let candidate = KeyCandidate::new(client, &args.key, name, ttl);
+        take_part(client, &candidate, (name, ttl), leaders, &mut signals).await
+    }
+}
+
+/// Stands for election and leads, again and again until a signal.
+async fn take_part(
+    client: &EtcdClient,
+    candidate: &impl Candidate,
+    (name, ttl): (&str, u64),
+    mut leaders: Leaders,
+    signals: &mut Signals,
+) -> Outcome {
+    let ended = tokio::select! {
+        ended = lead(client, candidate, name, &mut leaders) => ended.map(|never| match never {}),
+        received = signals.next() => Ok(received.map(|_| 0)?),
+    };
+    let stepped_down = tokio::select! {
+        stepped_down = timeout(Duration::from_secs(ttl), candidate.step_down()) => stepped_down,
+        // Whoever asks a second time does not want to wait.
+        _ = signals.next() => return ended,
+    };
+    let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
+    // A store that refuses the candidate has said why.
+    if let Some(why) = stepped_down.err().filter(|_| ended.is_ok()) {
+        report(&format!("{name} keeps its place until its time is over: {why}"));
+    }
+    ended
+}
+
+async fn lead(
+    client: &EtcdClient,
+    candidate: &impl Candidate,
+    name: &str,
+    leaders: &mut Leaders,
+) -> Result<Infallible, Failure> {
+    loop {
+        let lease = tokio::select! {
+            lease = candidate.stand() => lease?,
+            never = leaders.observe(Some(name)) => match never? {},
+        };
+        leaders.show(Some(name))?;
+        let client = client.clone().with_limit(lease.longest_try());
+        let loss = lease.keep(async || candidate.renew(&client).await, |_| {}).await;
+        leaders.shown = None;
+        report(&format!("{name} leads no longer: {loss}"));
+    }
+}
+
+/// Prints the leaders of an election.
+struct Leaders {
+    follower: Follower,
+    /// The one that was printed last.
+    shown: Option<String>,
+}
+
+impl Leaders {
+    /// Prints one leader after the other. One who stands prints its own name only when it leads: a member that lags may still tell
+    /// of the last time.
+    async fn observe(&mut self, own: Option<&str>) -> Result<Infallible, Failure> {
+        loop {
+            let change = self.follower.next().await;
+            let change = change.map_err(|failures| exit::keys(failures.into_error()))?;
+            let leader = first(&change.files);
+            if leader.is_none() || leader != own {
+                self.show(leader)?;
+            }
+        }
+    }
+
+    /// Prints a leader that is another one than before.
+    fn show(&mut self, leader: Option<&str>) -> Result<(), Failure> {
+        if let Some(leader) = leader
+            && self.shown.as_deref() != Some(leader)
+        {
+            print_line(leader)?;
+        }
+        self.shown = leader.map(str::to_owned);
+        Ok(())
+    }
+}
+
+/// The places of a queue have names in their order.
+fn first(files: &Files) -> Option<&str> {
+    files.values().next().map(String::as_str)
+}

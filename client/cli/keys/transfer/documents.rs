@@ -1,0 +1,143 @@
+//! Keys in other JSON than lines: the answer of a v2 endpoint, and what formatters make of that or of an export.
+
+use berth_wire::etcd::Node;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::{READABLE, words};
+
+/// The longest text that is read: all of it is in memory at once. `berth export` has no such limit.
+pub(super) const LONGEST: u64 = 256 << 20;
+
+/// What an answer has, and no line of an export.
+const NAMES: [&[u8]; 3] = [b"\"action\":", b"\"node\":", b"\"nodes\":"];
+
+/// An answer of a v2 endpoint, or a key with what is below it.
+#[derive(Debug, Deserialize)]
+#[serde(
+    rename_all = "camelCase",
+    deny_unknown_fields,
+    expecting = "a key, or an answer of /v2/keys"
+)]
+struct Object {
+    #[serde(rename = "action")]
+    _action: Option<IgnoredAny>,
+    #[serde(rename = "prevNode")]
+    _before: Option<IgnoredAny>,
+    node: Option<Node>,
+    #[serde(default)]
+    key: String,
+    value: Option<String>,
+    #[serde(default)]
+    dir: bool,
+    #[serde(rename = "expiration")]
+    _expiration: Option<IgnoredAny>,
+    ttl: Option<i64>,
+    #[serde(default)]
+    nodes: Vec<Node>,
+    #[serde(default)]
+    created_index: u64,
+    #[serde(default)]
+    modified_index: u64,
+}
+
+impl From<Object> for Node {
+    fn from(object: Object) -> Self {
+        object.node.unwrap_or(Self {
+            key: object.key,
+            value: object.value,
+            dir: object.dir,
+            expiration: None,
+            ttl: object.ttl,
+            nodes: object.nodes,
+            modified_index: object.modified_index,
+            created_index: object.created_index,
+        })
+    }
+}
+
+/// Whether a text with this beginning has to be read as a whole, since its lines are no keys.
+pub(super) fn is_whole(begins: &[u8]) -> bool {
+    // Editors on Windows begin a file with a mark.
+    let text = begins
+        .strip_prefix(b"\xef\xbb\xbf")
+        .unwrap_or(begins)
+        .trim_ascii_start();
+    let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let has = |name: &&[u8]| line.windows(name.len()).any(|part| part == *name);
+    match text.first() {
+        Some(b'[') => true,
+        Some(b'{') => line.trim_ascii_end() == b"{" || NAMES.iter().any(has),
+        Some(_) | None => false,
+    }
+}
+
+/// The keys of a text, parents in front of their children.
+pub(super) fn nodes(text: &[u8]) -> Result<Vec<Node>, String> {
+    let objects: Result<Vec<Object>, _> = if text.trim_ascii_start().starts_with(b"[") {
+        serde_json::from_slice(text)
+    } else {
+        serde_json::Deserializer::from_slice(text).into_iter().collect()
+    };
+    let objects = objects.map_err(|error| {
+        let (line, why) = (error.line(), words(&error));
+        format!("line {line}: {why}; {READABLE}")
+    })?;
+    let mut waiting: Vec<Node> = objects.into_iter().map(Node::from).rev().collect();
+    let mut found = Vec::new();
+    while let Some(mut node) = waiting.pop() {
+        waiting.extend(std::mem::take(&mut node.nodes).into_iter().rev());
+        // The root is there already, and has no name in answers.
+        if !(node.dir && node.key.trim_matches('/').is_empty()) {
+            found.push(node);
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(text: &str) -> String {
+        match nodes(text.as_bytes()) {
+            Ok(nodes) => nodes.iter().map(|node| format!("{} ", node.key)).collect(),
+            Err(why) => why,
+        }
+    }
+
+    #[test]
+    fn lines_are_told_from_other_json() {
+        for (text, whole) in [
+            ("{\"key\":\"/a\",\"value\":\"\\\"node\\\":\"}\n", false),
+            ("{\"key\":\"/a\",\"dir\":true}\n{\n", false),
+            ("nonsense\n", false),
+            ("", false),
+            ("{\"action\":\"get\",\"node\":{\"dir\":true}}", true),
+            ("{\"key\":\"/d\",\"dir\":true,\"nodes\":[]}", true),
+            ("\n{\r\n    \"key\": \"/a\"", true),
+            ("[{\"key\":\"/a\"", true),
+        ] {
+            assert_eq!(is_whole(text.as_bytes()), whole, "{text}");
+        }
+    }
+
+    #[test]
+    fn answers_and_formatted_keys() {
+        let answer = r#"{"action":"get","node":{"dir":true,"nodes":[
+            {"key":"/d","dir":true,"nodes":[{"key":"/d/a","value":"1"}],"ttl":5,"expiration":"x"},{"key":"/e","value":""}]}}"#;
+        assert_eq!(keys(answer), "/d /d/a /e ");
+        assert_eq!(
+            keys("{\n \"key\": \"/a\",\n \"value\": \"1\"\n}\n{\"key\":\"/b\"}"),
+            "/a /b "
+        );
+        assert_eq!(
+            keys(r#"[{"key":"/a","value":"1","createdIndex":1},{"key":"/b","dir":true}]"#),
+            "/a /b "
+        );
+        let v3 = keys("{\n \"header\": {},\n \"kvs\": []\n}");
+        assert!(v3.starts_with("line 2: unknown field `header`"), "{v3}");
+        let cut = keys("{\n \"key\": \"/a\"");
+        assert_eq!(cut, format!("line 2: it ends in the middle; {READABLE}"));
+    }
+}

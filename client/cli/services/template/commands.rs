@@ -1,0 +1,78 @@
+//! The words in commands that check files and tell of them: `{{.src}}` is the file to read, `{{.dest}}` the one that is made.
+
+use std::path::Path;
+
+/// A command for one file. Where it has no such word it is the same for every file. Other words in double braces are left alone:
+/// docker's `--format` has them, too.
+pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, String> {
+    let (mut line, mut rest) = (String::new(), command);
+    while let Some((before, after)) = rest.split_once("{{") {
+        line.push_str(before);
+        let end = after.split_once("}}");
+        let word = end.and_then(|(inside, _)| {
+            let inside = inside.strip_prefix('-').unwrap_or(inside);
+            inside
+                .strip_suffix('-')
+                .unwrap_or(inside)
+                .trim()
+                .strip_prefix('.')
+        });
+        let path = match word {
+            Some("src") => src,
+            Some("dest") => dest,
+            Some(other) if !other.is_empty() && other.bytes().all(|letter| letter.is_ascii_lowercase()) => {
+                return Err(format!(
+                    "{command}: there is no {{{{.{other}}}}}, only {{{{.src}}}} and {{{{.dest}}}}"
+                ));
+            }
+            Some(_) | None => {
+                line.push_str("{{");
+                rest = after;
+                continue;
+            }
+        };
+        line.push_str(&quoted(path));
+        rest = end.map_or("", |(_, after)| after);
+    }
+    line.push_str(rest);
+    Ok(line)
+}
+
+/// A path as a shell reads it. Others may have put it into quotes themselves.
+fn quoted(path: &Path) -> String {
+    let path = path.display().to_string();
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+".contains(letter);
+    if path.chars().all(is_plain) {
+        path
+    } else {
+        format!("'{}'", path.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_have_the_paths() {
+        let odd = |command| line(command, Path::new("/a b/.x'y.berth"), Path::new("/x"));
+        for (command, wanted) in [
+            ("haproxy -c -f {{ .src }}", r"haproxy -c -f '/a b/.x'\''y.berth'"),
+            ("cp {{.src}} {{- .dest -}}.old", r"cp '/a b/.x'\''y.berth' /x.old"),
+            (
+                "docker ps --format '{{.Names}} {{json .}}'",
+                "docker ps --format '{{.Names}} {{json .}}'",
+            ),
+            ("echo {{ }} {{", "echo {{ }} {{"),
+        ] {
+            assert_eq!(odd(command), Ok(wanted.to_owned()), "{command}");
+        }
+        let plain = line(
+            "nginx -t -c \"{{.src}}\"",
+            Path::new("/etc/.x.berth"),
+            Path::new("/x"),
+        );
+        assert_eq!(plain, Ok("nginx -t -c \"/etc/.x.berth\"".to_owned()));
+        assert!(odd("{{.scr}}").is_err_and(|why| why.contains("there is no {{.scr}}")));
+    }
+}

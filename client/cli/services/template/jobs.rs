@@ -1,0 +1,177 @@
+//! What there is to make: templates as the command line names them, and the resources of confd, one in each `conf.d/*.toml`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use toml::de::Error;
+
+use super::commands::line;
+use super::scope::Scope;
+use super::swap::Ownership;
+use crate::args::{Owner, TemplateArgs, TemplatePair};
+use crate::config_file;
+
+/// One file that is made of a template.
+#[derive(Debug, Clone)]
+pub(super) struct Job {
+    pub(super) file: PathBuf,
+    /// None for a text that is printed.
+    pub(super) target: Option<PathBuf>,
+    pub(super) scope: Scope,
+    pub(super) wanted: Ownership,
+    pub(super) check: Option<String>,
+    pub(super) reload: Option<String>,
+}
+
+/// A resource of confd, with its words.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ResourceFile {
+    template: Resource,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Resource {
+    src: PathBuf,
+    dest: PathBuf,
+    #[serde(default)]
+    keys: Vec<String>,
+    #[serde(default)]
+    prefix: String,
+    mode: Option<String>,
+    uid: Option<i64>,
+    gid: Option<i64>,
+    check_cmd: Option<String>,
+    reload_cmd: Option<String>,
+}
+
+/// What the settings of confd itself say of its resources; the rest of them is about its store.
+#[derive(Debug, Default, Deserialize)]
+struct Settings {
+    #[serde(default)]
+    prefix: String,
+}
+
+/// All that the command line names. The error says what is wrong with a resource or a command.
+pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
+    let mut jobs = Vec::new();
+    for TemplatePair { file, target } in &args.templates {
+        if target.is_none() && file.is_dir() {
+            for resource in resources_in(file)? {
+                jobs.push(of_resource(&resource, args)?);
+            }
+        } else if target.is_none() && is_resource(file) {
+            jobs.push(of_resource(file, args)?);
+        } else {
+            jobs.push(Job {
+                file: file.clone(),
+                target: target.clone(),
+                scope: Scope::default(),
+                wanted: Ownership {
+                    mode: args.mode,
+                    owner: args.owner,
+                },
+                check: args.check.clone(),
+                reload: args.reload.clone(),
+            });
+        }
+    }
+    for job in &jobs {
+        // Now, and not when the first file has changed.
+        for (flag, command) in [("--check", &job.check), ("--reload", &job.reload)] {
+            let found = command.as_ref().map_or(Ok(String::new()), |command| {
+                line(command, Path::new(""), Path::new(""))
+            });
+            found.map_err(|why| format!("{flag}: {why}"))?;
+        }
+    }
+    Ok(jobs)
+}
+
+/// The resources of a folder, or of the one of confd that it is.
+fn resources_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
+    let below = folder.join("conf.d");
+    let folder = if below.is_dir() { below.as_path() } else { folder };
+    let wrong = |error: std::io::Error| format!("{}: {error}", folder.display());
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder).map_err(wrong)? {
+        let path = entry.map_err(wrong)?.path();
+        if path.extension().is_some_and(|end| end == "toml") {
+            found.push(path);
+        }
+    }
+    found.sort();
+    if found.is_empty() {
+        return Err(format!(
+            "{}: there are no resources (*.toml) in it",
+            folder.display()
+        ));
+    }
+    Ok(found)
+}
+
+/// Whether a file is a resource and not a template for TOML.
+fn is_resource(file: &Path) -> bool {
+    let is_toml = file.extension().is_some_and(|end| end == "toml");
+    let text = is_toml.then(|| fs::read_to_string(file).unwrap_or_default());
+    text.is_some_and(|text| {
+        text.lines()
+            .any(|line| line.trim_start().starts_with("[template]"))
+    })
+}
+
+fn of_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
+    let ResourceFile { template } = read(file)?;
+    let wrong = |what: &str| format!("{}: {what}", file.display());
+    // The folder of confd has the resources and the templates side by side.
+    let beside = file.parent().filter(|beside| beside.file_name().is_some());
+    let folder = beside.map_or(Path::new(".."), |beside| beside.parent().unwrap_or(Path::new("")));
+    let settings = folder.join("confd.toml");
+    let settings: Settings = if settings.is_file() {
+        read(&settings)?
+    } else {
+        Settings::default()
+    };
+    let prefix = Some(settings.prefix).filter(|prefix| !prefix.is_empty());
+    let mode = template.mode.as_deref().filter(|mode| !mode.is_empty());
+    let mode = mode.map(|mode| u32::from_str_radix(mode.trim_start_matches("0o"), 8));
+    let mode = mode
+        .transpose()
+        .ok()
+        .filter(|mode| mode.is_none_or(|mode| mode <= 0o7777));
+    let mode = mode.ok_or_else(|| wrong("mode must be an octal number such as \"0640\""))?;
+    // confd writes -1 for none.
+    let id = |id: Option<i64>| id.and_then(|id| u32::try_from(id).ok());
+    let owner = Owner {
+        user: id(template.uid),
+        group: id(template.gid),
+    };
+    let command = |own: Option<String>, flag: &Option<String>| {
+        let own = own.filter(|command| !command.trim().is_empty());
+        own.or_else(|| flag.clone())
+    };
+    Ok(Job {
+        file: folder.join("templates").join(&template.src),
+        target: Some(template.dest),
+        scope: Scope::new(&prefix.unwrap_or(template.prefix), &template.keys),
+        wanted: Ownership {
+            mode: mode.or(args.mode),
+            owner: Some(owner)
+                .filter(|owner| *owner != Owner::default())
+                .or(args.owner),
+        },
+        check: command(template.check_cmd, &args.check),
+        reload: command(template.reload_cmd, &args.reload),
+    })
+}
+
+fn read<T: for<'de> Deserialize<'de>>(file: &Path) -> Result<T, String> {
+    let text = config_file::read(file)?;
+    toml::from_str(&text).map_err(|error: Error| {
+        let at = error.span().unwrap_or_default().start;
+        let line = text.get(..at).unwrap_or(&text).matches('\n').count() + 1;
+        format!("{} line {line}: {}", file.display(), error.message())
+    })
+}

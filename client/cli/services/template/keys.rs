@@ -1,0 +1,133 @@
+//! Functions of templates that read keys, as confd has them: what they find is in the order of the keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gotmpl::{FuncMap, Value};
+
+use super::pattern::matches;
+use super::reader::{Reader, clean};
+use super::scope::{Files, Scope};
+use super::values::{Arguments, base, put, text};
+
+/// Adds the functions, for a template that sees so much of the store.
+pub(super) fn add(functions: &mut FuncMap, reader: &Arc<Reader>, scope: &Scope) {
+    let ask = |reader: &Arc<Reader>| {
+        let (reader, scope) = (Arc::clone(reader), scope.clone());
+        move |given: Arguments<'_>, key: &str| scope.files(&reader, given, key)
+    };
+    for name in ["getv", "key", "keyOrDefault"] {
+        let (files, scope) = (ask(reader), scope.clone());
+        put(functions, name, move |given| {
+            let key = clean(&given.text(0)?);
+            match value(files(given, &key)?, &key) {
+                Some(value) => Ok(text(value)),
+                None if given.values.len() > 1 => Ok(text(given.text(1)?)),
+                None => Err(given.wrong(&format!("there is no key {}", scope.whole(&key)))),
+            }
+        });
+    }
+    let (files, scope) = (ask(reader), scope.clone());
+    put(functions, "get", move |given| {
+        let key = clean(&given.text(0)?);
+        let found = value(files(given, &key)?, &key);
+        let found = found.ok_or_else(|| given.wrong(&format!("there is no key {}", scope.whole(&key))))?;
+        Ok(pair(&key, &found))
+    });
+    for name in ["exists", "keyExists"] {
+        let files = ask(reader);
+        put(functions, name, move |given| {
+            let key = clean(&given.text(0)?);
+            Ok(Value::Bool(value(files(given, &key)?, &key).is_some()))
+        });
+    }
+    let files = ask(reader);
+    put(functions, "gets", move |given| {
+        let found = chosen(given, &files)?;
+        let pairs = found.iter().map(|(key, value)| pair(key, value));
+        Ok(pairs.collect::<Vec<_>>().into())
+    });
+    let files = ask(reader);
+    put(functions, "getvs", move |given| {
+        let found = chosen(given, &files)?;
+        let mut values: Vec<String> = found.into_iter().map(|(_, value)| value).collect();
+        values.sort();
+        Ok(values.iter().map(text).collect::<Vec<_>>().into())
+    });
+    for (name, only_directories) in [("ls", false), ("lsdir", true)] {
+        let files = ask(reader);
+        put(functions, name, move |given| {
+            let key = clean(&given.text(0)?);
+            let names = names(&files(given, &key)?, &key, only_directories);
+            Ok(names.iter().map(text).collect::<Vec<_>>().into())
+        });
+    }
+}
+
+fn value(files: Files, key: &str) -> Option<String> {
+    files
+        .into_iter()
+        .find(|(name, _)| name == key)
+        .map(|(_, value)| value)
+}
+
+/// A key with its value, by the names that confd gave them.
+fn pair(key: &str, value: &str) -> Value {
+    BTreeMap::from([("Key".to_owned(), text(key)), ("Value".to_owned(), text(value))]).into()
+}
+
+/// The files that a pattern such as `/app/*/port` means.
+fn chosen(
+    given: Arguments<'_>,
+    files: impl Fn(Arguments<'_>, &str) -> Result<Files, gotmpl::TemplateError>,
+) -> Result<Files, gotmpl::TemplateError> {
+    let pattern = clean(&given.text(0)?);
+    let fixed = pattern
+        .split('/')
+        .take_while(|part| !part.contains(['*', '?', '[', '\\']));
+    let fixed: Vec<&str> = fixed.collect();
+    let mut found = files(given, &clean(&fixed.join("/")))?;
+    found.retain(|(key, _)| matches(&pattern, key));
+    Ok(found)
+}
+
+/// The names of what stands in a directory, or of a file itself.
+fn names(files: &[(String, String)], directory: &str, only_directories: bool) -> BTreeSet<String> {
+    let names = files.iter().filter_map(|(key, _)| {
+        if key == directory {
+            return (!only_directories).then(|| base(key).to_owned());
+        }
+        let below = key
+            .strip_prefix(directory.trim_end_matches('/'))?
+            .strip_prefix('/')?;
+        match below.split_once('/') {
+            Some((name, _)) => Some(name.to_owned()),
+            None => (!only_directories).then(|| below.to_owned()),
+        }
+    });
+    names.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listings_have_names_only() {
+        let files = ["/a/b/c", "/a/b/d", "/a/e"].map(|key| (key.to_owned(), String::new()));
+        let list = |directory, only| {
+            names(&files, directory, only)
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(list("/a", false), "b e");
+        assert_eq!(list("/a", true), "b");
+        assert_eq!(list("/", false), "a");
+        assert_eq!(
+            names(&files[2..], "/a/e", false).into_iter().collect::<Vec<_>>(),
+            ["e"]
+        );
+        assert!(names(&files[2..], "/a/e", true).is_empty());
+    }
+}

@@ -1,0 +1,70 @@
+//! What an engine says of a container, if one is there.
+
+use std::time::Duration;
+
+use berth_wire::docker::ContainerInspect;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::args::Global;
+use crate::docker::containers;
+
+/// Longest wait for an engine: what the store says is told without it.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A container as its engine sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct ContainerFact {
+    pub(super) name: String,
+    /// The short id.
+    pub(super) id: String,
+    /// Why nobody finds it; none if the engine knows of no reason.
+    pub(super) reason: Option<String>,
+}
+
+/// None when no engine answers, or it has no such container.
+pub(super) async fn ask(global: &Global, name: &str) -> Option<ContainerFact> {
+    if name.is_empty() || name.contains('/') {
+        return None;
+    }
+    let client = containers::client(global).ok()?;
+    let answer = timeout(PATIENCE, client.inspect(name)).await.ok()?;
+    Some(fact(&answer.ok()?))
+}
+
+fn fact(container: &ContainerInspect) -> ContainerFact {
+    ContainerFact {
+        name: container.name.trim_start_matches('/').to_owned(),
+        id: container.id.chars().take(12).collect(),
+        reason: reason(container),
+    }
+}
+
+fn reason(container: &ContainerInspect) -> Option<String> {
+    let state = &container.state;
+    let config = &container.config;
+    let ignored = |word: &str| {
+        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+        name == "SERVICE_IGNORE" && !value.is_empty()
+    };
+    let health = state.health.as_ref();
+    let has_ports = !config.exposed_ports.is_empty() || !container.host_config.port_bindings.is_empty();
+    if state.paused {
+        Some("it is paused".to_owned())
+    } else if !state.running {
+        let code = state.exit_code;
+        Some(match state.status.as_str() {
+            "created" => "it was never started".to_owned(),
+            status => format!("it is {status}, with exit code {code}"),
+        })
+    } else if !has_ports {
+        Some("it has no ports: publish one with -p, or name one with --expose".to_owned())
+    } else if container.host_config.network_mode == "none" {
+        Some("it has no network".to_owned())
+    } else if config.env.iter().any(|word| ignored(word)) || config.labels.contains_key("SERVICE_IGNORE") {
+        Some("SERVICE_IGNORE is set".to_owned())
+    } else {
+        let ill = health.filter(|health| health.status == "unhealthy");
+        ill.map(|_| "its health check fails".to_owned())
+    }
+}

@@ -1,0 +1,159 @@
+//! Numbers and truths without quotes where a text belongs, such as `VERSION: 1.10` in an environment: docker's programs read a
+//! number and write it anew, so 1.10 becomes 1.1. Files that people have were made to work that way.
+
+use crate::fields::truth;
+use crate::interpolate::Notes;
+use crate::tree::{Node, Value};
+
+/// Keys with names and texts below them.
+const OF_TEXTS: [&str; 8] = [
+    "environment",
+    "labels",
+    "args",
+    "annotations",
+    "sysctls",
+    "storage_opt",
+    "driver_opts",
+    "options",
+];
+
+/// Powers of ten that they write without an exponent, where there is a point or one was.
+const PLAIN: std::ops::Range<i32> = -4..6;
+
+/// Writes all such numbers of a tree anew; `path` is where it stands in its file.
+pub(crate) fn rewrite(node: &mut Node, path: &str, notes: &Notes) {
+    let key = path.rsplit('.').next().unwrap_or_default();
+    let of_texts = OF_TEXTS.contains(&key);
+    match &mut node.value {
+        Value::Null | Value::Text { .. } => {}
+        Value::List(list) => list.iter_mut().for_each(|node| rewrite(node, path, notes)),
+        Value::Map(map) => {
+            for (name, node) in map {
+                let path = format!("{path}.{name}");
+                if of_texts
+                    && let Value::Text { text, plain } = &mut node.value
+                    && *plain
+                {
+                    let Some(number) = rewritten(text) else { continue };
+                    if truth(text).is_none() {
+                        let path = path.trim_start_matches('.');
+                        let what = format!("{path}: {text} without quotes is a number: it becomes {number}");
+                        notes.add(&node.place, &what);
+                    }
+                    (*text, *plain) = (number, false);
+                } else {
+                    rewrite(node, &path, notes);
+                }
+            }
+        }
+    }
+}
+
+/// What they make of a text without quotes; none where it stays as it is.
+fn rewritten(text: &str) -> Option<String> {
+    let changed = match text {
+        "True" | "TRUE" => "true".to_owned(),
+        "False" | "FALSE" => "false".to_owned(),
+        _ if text.starts_with(|letter: char| letter.is_ascii_digit() || "+-.".contains(letter)) => {
+            let digits = text.replace('_', "");
+            whole(&digits).or_else(|| decimal(&digits))?
+        }
+        _ => return None,
+    };
+    (changed != text).then_some(changed)
+}
+
+/// A whole number in base 10, 16 (`0x`), 8 (`0o` or a zero in front) or 2 (`0b`).
+fn whole(text: &str) -> Option<String> {
+    let (sign, digits) = match text.strip_prefix('-') {
+        Some(digits) => ("-", digits),
+        None => ("", text.strip_prefix('+').unwrap_or(text)),
+    };
+    let lower = digits.to_ascii_lowercase();
+    let (digits, base) = match lower.as_bytes() {
+        [b'0', b'x', ..] => (&lower[2..], 16),
+        [b'0', b'o', ..] => (&lower[2..], 8),
+        [b'0', b'b', ..] => (&lower[2..], 2),
+        [b'0', _, ..] => (&lower[1..], 8),
+        _ => (lower.as_str(), 10),
+    };
+    let number = u64::from_str_radix(digits, base)
+        .ok()
+        .filter(|_| !digits.starts_with('+'))?;
+    let sign = if number == 0 { "" } else { sign };
+    Some(format!("{sign}{number}"))
+}
+
+/// A number with a point or an exponent.
+fn decimal(text: &str) -> Option<String> {
+    let is_number = |letter: char| letter.is_ascii_digit() || "+-.eE".contains(letter);
+    let number: f64 = text.parse().ok().filter(|_| text.chars().all(is_number))?;
+    let shortest = format!("{number:e}");
+    let (digits, exponent) = shortest.split_once('e')?;
+    let exponent: i32 = exponent.parse().ok()?;
+    if PLAIN.contains(&exponent) {
+        return Some(number.to_string());
+    }
+    let sign = if exponent < 0 { '-' } else { '+' };
+    Some(format!("{digits}e{sign}{:02}", exponent.abs()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rewritten;
+
+    #[test]
+    fn numbers_as_docker_writes_them() {
+        for (text, wanted) in [
+            ("1.10", "1.1"),
+            ("1.0", "1"),
+            ("0755", "493"),
+            ("0o17", "15"),
+            ("0x1F", "31"),
+            ("0b11", "3"),
+            ("1_000", "1000"),
+            ("+5", "5"),
+            ("-0", "0"),
+            ("08", "8"),
+            (".5", "0.5"),
+            ("1.", "1"),
+            ("1234567.125", "1.234567125e+06"),
+            ("0.00001", "1e-05"),
+            ("1e-7", "1e-07"),
+            ("1e5", "100000"),
+            ("1e6", "1e+06"),
+            ("100000000000000000000000", "1e+23"),
+            ("True", "true"),
+            ("FALSE", "false"),
+        ] {
+            assert_eq!(rewritten(text).as_deref(), Some(wanted), "{text}");
+        }
+        for text in [
+            "",
+            "5",
+            "-5",
+            "1.5",
+            "true",
+            "yes",
+            "1:30",
+            "12e",
+            "1.2.3",
+            "10.0.0.1",
+            "2024-01-01",
+            "12345678901234567890",
+            "123456.5",
+            "+",
+            "-",
+            ".",
+            "-x",
+            "0x",
+            "1d",
+            "5m",
+            "--flag",
+            "...",
+            "++1",
+        ] {
+            assert_eq!(rewritten(text), None, "{text}");
+        }
+    }
+}

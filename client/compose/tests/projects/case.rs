@@ -1,0 +1,184 @@
+//! A case of the files here: compose files, what is around them, and what the engine is asked for.
+//!
+//! `> NAME` begins a file of it, `$ NAME=VALUE` is a variable of the environment, `% WORDS` are flags and services, and `~ WHY`
+//! says why docker's own Compose makes something else of it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use berth_compose::{Around, Asked, Call, Found, Plan, Project, UpOptions};
+use serde_json::Value;
+
+/// Where its files are.
+pub(crate) const FOLDER: &str = "/srv/app";
+
+/// The file that is made of a printed project.
+const PRINTED: &str = "/srv/printed.yaml";
+
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Case {
+    pub(crate) files: BTreeMap<PathBuf, String>,
+    pub(crate) variables: BTreeMap<String, String>,
+    pub(crate) flags: Vec<String>,
+    pub(crate) differs: bool,
+    asked: Asked,
+}
+
+impl Around for Case {
+    fn variable(&self, name: &str) -> Option<String> {
+        self.variables.get(name).cloned()
+    }
+
+    fn read(&self, path: &Path) -> io::Result<String> {
+        self.files
+            .get(path)
+            .cloned()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
+    }
+}
+
+impl Case {
+    pub(crate) fn read(text: &str) -> Self {
+        let mut case = Self::default();
+        case.asked.current = FOLDER.into();
+        case.variables.insert("HOME".to_owned(), "/home/me".to_owned());
+        let mut file = None;
+        for line in text.lines() {
+            if let Some(name) = line.strip_prefix("> ") {
+                let path = Path::new(FOLDER).join(name);
+                case.files.insert(path.clone(), String::new());
+                file = Some(path);
+            } else if let Some(text) = file.as_ref().and_then(|path| case.files.get_mut(path)) {
+                text.push_str(line);
+                text.push('\n');
+            } else if let Some(pair) = line.strip_prefix("$ ") {
+                let (name, value) = pair.split_once('=').expect("a variable");
+                case.variables.insert(name.to_owned(), value.to_owned());
+            } else if let Some(flags) = line.strip_prefix("% ") {
+                case.flags = flags.split(' ').map(ToOwned::to_owned).collect();
+                case.ask(flags);
+            } else if line.starts_with("~ ") {
+                case.differs = true;
+            }
+        }
+        case
+    }
+
+    fn ask(&mut self, flags: &str) {
+        let mut words = flags.split(' ');
+        while let Some(word) = words.next() {
+            let mut value = || words.next().expect("a value").to_owned();
+            match word {
+                "-f" => self.asked.files.push(value().into()),
+                "-p" => self.asked.name = Some(value()),
+                "--profile" => self.asked.profiles.push(value()),
+                "--env-file" => self.asked.env_files.push(value().into()),
+                "--project-directory" => self.asked.directory = Some(value().into()),
+                service => self.asked.services.push(service.to_owned()),
+            }
+        }
+    }
+
+    pub(crate) fn project(&self) -> Result<Project, String> {
+        Project::load(&self.asked, self).map_err(|error| error.to_string())
+    }
+
+    /// What is built, and what the engine is asked for, when nothing is there yet.
+    pub(crate) fn calls(&self, project: &Project) -> Result<Vec<String>, String> {
+        let options = UpOptions {
+            services: self.asked.services.clone(),
+            ..UpOptions::default()
+        };
+        let plan = project.up(&Found::default(), &options);
+        let plan = plan.map_err(|error| error.to_string())?;
+        let built = project.services.values().filter_map(|service| {
+            let mut build = service.build.clone()?;
+            // Others print the usual one.
+            build.dockerfile = build.dockerfile.filter(|name| name != "Dockerfile");
+            Some(format!("build {} {}", service.image, json(&build)))
+        });
+        Ok(built.chain(calls(&plan)).collect())
+    }
+
+    /// The same with a printed project in the place of its compose files. What the others say is in it already.
+    pub(crate) fn printed(&self, text: String) -> Self {
+        let mut printed = self.clone();
+        printed.files.insert(PRINTED.into(), text);
+        printed.asked.files = vec![PRINTED.into()];
+        printed.asked.profiles = vec!["*".to_owned()];
+        printed
+    }
+}
+
+/// What is no default, without the labels that all have.
+fn shown(value: &Value) -> Option<Value> {
+    match value {
+        Value::Null | Value::Bool(false) => None,
+        Value::String(text) if text.is_empty() => None,
+        Value::Number(number) if number.as_i64() == Some(0) => None,
+        Value::Array(list) if list.is_empty() => None,
+        Value::Object(object) => {
+            let is_own = |name: &str| !name.starts_with("com.docker.compose.");
+            let entries = object.iter().filter(|(name, _)| is_own(name));
+            let entries = entries.filter_map(|(name, value)| {
+                // An empty object says something where names are all that there is.
+                let is_name = name.starts_with('/') || name.contains("/tcp") || name.contains("/udp");
+                if let Value::Array(list) = value
+                    && name == "ExtraHosts"
+                {
+                    // Docker's Compose prints them in another order.
+                    let mut sorted: Vec<String> = list.iter().map(Value::to_string).collect();
+                    sorted.sort();
+                    return Some((name.clone(), sorted.into()));
+                }
+                Some((name.clone(), if is_name { value.clone() } else { shown(value)? }))
+            });
+            let object: serde_json::Map<String, Value> = entries.collect();
+            (!object.is_empty()).then_some(Value::Object(object))
+        }
+        Value::Bool(_) | Value::String(_) | Value::Number(_) | Value::Array(_) => Some(value.clone()),
+    }
+}
+
+fn json(document: &impl serde::Serialize) -> String {
+    let value = serde_json::to_value(document).expect("a document");
+    shown(&value).unwrap_or_default().to_string()
+}
+
+fn calls(plan: &Plan) -> Vec<String> {
+    let mut lines = Vec::new();
+    for step in &plan.steps {
+        lines.push(match &step.call {
+            Call::CreateNetwork(network) => format!("network {}", json(network)),
+            Call::CreateVolume(volume) => format!("volume {}", json(volume)),
+            Call::CreateContainer { name, request } => format!("{name} {}", json(request)),
+            Call::Upload { container, file } => format!("{container} gets {}", json(file)),
+            Call::Start(container) => {
+                let after = step.after.iter().map(|at| &plan.steps[*at]);
+                let others = after.filter(|other| other.about != step.about);
+                let others: Vec<String> = others
+                    .map(|other| {
+                        let name = other.about.trim_start_matches("Container ");
+                        format!("{name} {}", other.call.words().1)
+                    })
+                    .collect();
+                if others.is_empty() {
+                    continue;
+                }
+                format!("{container} starts after {}", others.join(", "))
+            }
+            Call::AwaitHealthy(_) | Call::AwaitCompleted(_) => continue,
+            Call::Stop(_)
+            | Call::Restart(_)
+            | Call::Kill(_)
+            | Call::Rename { .. }
+            | Call::Remove { .. }
+            | Call::AwaitRunning(_)
+            | Call::RemoveNetwork(_)
+            | Call::RemoveVolume(_)
+            | Call::RemoveImage(_) => panic!("nothing is there yet: {:?}", step.call),
+        });
+    }
+    lines
+}

@@ -1,0 +1,661 @@
+//! The bundling: running containers of the engine become keys of the store, and stay there only while they run.
+//!
+//! `PREFIX/NAME/PORT-PROTOCOL` has the address of one container; NAME is its own name, and again that of its service. Further
+//! ones of that name stand beside it as `PORT-PROTOCOL.ID`; when the first goes, one of them takes its place. No key is written
+//! over that somebody else holds: it is made when there is none, and changed and removed only with the value that was written
+//! here. What was written is kept in a file, so that the next engine on the same data knows its own keys.
+//!
+//! ```text
+//!   engine: list of containers ──► keys that are wanted ─┐
+//!                                                        ├─► decide ──► writes ──► store
+//!   store: events, listings ────► keys that are known ───┘                │
+//!                       ▲                                                 │
+//!                       └──────── answers, refusals ◄─────────────────────┘
+//! ```
+//!
+//! The list is a level and not an edge: the announcer compares what should be there with what is, and never replays starts and stops.
+//! So it does not matter which news was lost while the store was away or the engine restarted.
+//!
+//! Where the store knows transactions, all writes about a container are one, and all keys of the engine share one lease. With other
+//! stores each key is written and renewed by itself.
+
+mod decide;
+mod documents;
+mod host;
+mod instances;
+mod known;
+mod layouts;
+mod made;
+mod registered_keys;
+mod remarks;
+mod rhythm;
+mod service_settings;
+mod single_writes;
+mod texts;
+mod traefik;
+mod transactions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use berth_sdk::{DeleteOptions, EtcdClient, GetOptions, SdkError};
+use berth_wire::etcd::{Event, Node};
+use berth_wire::registration::{Registration, Registrations};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::error_codes::KEY_NOT_FOUND;
+use crate::follow::{EventOrGap, Events};
+use crate::layout::RegistryLayout;
+use decide::{Wanted, decide, given_up};
+use documents::instance_documents;
+pub use documents::{CHANGES, Change, HEALTHY, INSTANCES, InstanceDocument, PortDocument};
+pub use host::{engine_url, hostname};
+use instances::wanted;
+pub use instances::{SHORT_ID, parse_place, why_unreachable};
+use known::{KnownKeys, StoredKey, Write, directory_of};
+use layouts::{HostSettings, own_keys};
+use made::{ContainerKeys, Made};
+pub use registered_keys::RegisteredKeys;
+use remarks::Remarks;
+use rhythm::until_together;
+pub use service_settings::{is_of_service, why_no_segment};
+use transactions::Lists;
+
+/// Refreshes in one life of a key: two may fail before it goes.
+const REFRESHES_PER_LIFE: u32 = 3;
+
+/// First pause after a failure; it doubles up to [`LONGEST_PAUSE`].
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+
+/// Longest pause while the store is away, also bounded by the time between two refreshes.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// Pause before the next try to hear of changes when one has failed.
+const AFTER_FAILURE: Duration = Duration::from_secs(1);
+
+/// Longest wait for one answer: a member that hangs must not cost the lives of all keys.
+pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+
+/// The least of it. In between it is the time between two refreshes: after one without an answer the next comes in time.
+const SHORTEST_ANSWER_LIMIT: Duration = Duration::from_secs(1);
+
+/// Longest time that the last look at the keys may hold up the end of the engine; what is left goes by its TTL.
+const WITHDRAW_LIMIT: Duration = Duration::from_secs(3);
+
+/// Decisions of one round. Each that meets something unknown learns it; where others are always faster, a pause comes first.
+const TRIES: usize = 8;
+
+/// Empty directories that are removed at once.
+const REMOVED_AT_ONCE: usize = 64;
+
+/// Directories that are looked at in each period, in turn: what is deleted by hand comes back.
+const LOOKED_AT: usize = 10;
+
+/// What becomes of the keys when the engine ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeysAtShutdown {
+    /// The containers end too.
+    TakeKeys,
+    /// They run on: each key has its whole time once more, in which the next engine comes.
+    LeaveKeys,
+}
+
+/// Hears what has become of the lists of containers that the announcer was given.
+pub trait Confirm: std::fmt::Debug + Send + Sync {
+    /// The store has what this list has, and no more.
+    fn carried_out(&self, containers: Registrations);
+
+    /// The store is away: nothing more can be done about this list now.
+    fn given_up(&self, containers: Registrations);
+}
+
+/// How the store is written to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    /// It has to be asked.
+    Unknown,
+    Transactions,
+    SingleWrites,
+}
+
+/// What is registered: where, and for how long without a refresh.
+#[derive(Debug)]
+pub struct Announcer {
+    store: EtcdClient,
+    prefix: String,
+    ttl: u64,
+    /// Where others reach this host.
+    advertised: Option<String>,
+    /// The name of this host, as keys have it.
+    hostname: String,
+    /// Where the engine's own API answers others; empty if it does not.
+    engine: String,
+    /// The name of the network with the engine's bridges; empty without an engine.
+    network: String,
+    layouts: Vec<RegistryLayout>,
+    registered: RegisteredKeys,
+    known: KnownKeys,
+    made: Made,
+    /// The keys for which there was last nothing to decide; none when something else may have changed since.
+    settled: Option<Vec<Arc<ContainerKeys>>>,
+    way: Way,
+    /// When all keys got their whole time last; none if they are to have it now.
+    renewed: Option<Instant>,
+    /// What others do to the keys below the directory of services.
+    events: Option<Events>,
+    lists: Lists,
+    /// The last directory that was looked at in turn, and whether it is time for the next ones.
+    looked_at: String,
+    looks_around: bool,
+    /// The file has writes as doubtful that were answered since.
+    is_unsaved: bool,
+    /// Directories that may be empty by now.
+    emptied: BTreeSet<String>,
+    /// Keys that the store has refused, so that each is told once.
+    refused: BTreeSet<String>,
+    remarks: Remarks,
+    /// Whoever stops a container waits for this.
+    confirmation: Option<Box<dyn Confirm>>,
+}
+
+/// The store did not answer, or not as a store that works.
+#[derive(Debug)]
+struct StoreUnavailable(SdkError);
+
+/// The directory of all services as `--prefix` gives it, without a slash at the end.
+pub fn services_directory(prefix: &str) -> String {
+    // As the store writes its keys: with one slash where somebody has typed two.
+    let names = prefix.split('/').filter(|name| !name.is_empty());
+    names.map(|name| format!("/{name}")).collect()
+}
+
+impl Announcer {
+    /// An announcer below `prefix` whose keys live for `ttl` seconds without it.
+    pub fn new(
+        store: EtcdClient,
+        prefix: &str,
+        ttl: u64,
+        advertised: Option<String>,
+        mut registered: RegisteredKeys,
+    ) -> Self {
+        let known = KnownKeys {
+            ours: registered.take(),
+            ..KnownKeys::default()
+        };
+        let limit = Duration::from_secs(ttl) / REFRESHES_PER_LIFE;
+        Self {
+            store: store.with_limit(limit.clamp(SHORTEST_ANSWER_LIMIT, ANSWER_LIMIT)),
+            prefix: services_directory(prefix),
+            ttl,
+            advertised,
+            hostname: hostname(),
+            engine: String::new(),
+            network: String::new(),
+            layouts: vec![RegistryLayout::Plain],
+            registered,
+            known,
+            made: Made::default(),
+            settled: None,
+            way: Way::Unknown,
+            renewed: None,
+            events: None,
+            lists: Lists::new(),
+            looked_at: String::new(),
+            looks_around: false,
+            is_unsaved: false,
+            emptied: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            remarks: Remarks::default(),
+            confirmation: None,
+        }
+    }
+
+    /// The same for containers of an engine, whose bridges are in this network. Where its own API answers others is told, too.
+    pub fn with_engine(mut self, network: &str, url: String) -> Self {
+        network.clone_into(&mut self.network);
+        self.engine = url;
+        self
+    }
+
+    /// The same with keys in these layouts, and in no others.
+    pub fn with_layouts(mut self, layouts: Vec<RegistryLayout>) -> Self {
+        self.layouts = layouts;
+        self
+    }
+
+    /// The same, and it says what it has carried out.
+    pub fn confirming(mut self, confirmation: impl Confirm + 'static) -> Self {
+        self.confirmation = Some(Box::new(confirmation));
+        self
+    }
+
+    /// Keeps the keys as the engine says until `stop`, and then does with them what that says; without a word it takes them.
+    pub async fn run(
+        mut self,
+        mut running: watch::Receiver<Registrations>,
+        mut stop: oneshot::Receiver<KeysAtShutdown>,
+    ) {
+        let mut pause = FIRST_PAUSE;
+        let mut away = false;
+        let parting = loop {
+            let containers = Arc::clone(&running.borrow_and_update());
+            self.remarks.tell(&containers, &self.layouts);
+            let round = self.round(&containers).await;
+            if let Some(confirmation) = &self.confirmation {
+                match &round {
+                    Ok(_) => confirmation.carried_out(Arc::clone(&containers)),
+                    Err(_) => confirmation.given_up(Arc::clone(&containers)),
+                }
+            }
+            let rest = match round {
+                Ok(settled) => {
+                    if std::mem::take(&mut away) {
+                        tracing::info!("the store is back, all keys are up to date");
+                    }
+                    pause = FIRST_PAUSE;
+                    if settled {
+                        self.until_renewal()
+                    } else {
+                        FIRST_PAUSE
+                    }
+                }
+                Err(StoreUnavailable(error)) => {
+                    if !std::mem::replace(&mut away, true) {
+                        tracing::warn!(
+                            error = error.chain(),
+                            "the store is away, trying again until it is back"
+                        );
+                    }
+                    let rest = pause;
+                    pause = (pause * 2).min(LONGEST_PAUSE).min(self.period());
+                    rest
+                }
+            };
+            tokio::select! {
+                parting = &mut stop => break parting,
+                changed = running.changed() => {
+                    if changed.is_err() {
+                        // The engine is gone; its end will be followed by the stop.
+                        break (&mut stop).await;
+                    }
+                }
+                () = self.disturbed() => {}
+                () = sleep(rest) => {}
+            }
+        };
+        let last = match parting {
+            Ok(KeysAtShutdown::LeaveKeys) => {
+                self.renewed = None;
+                Arc::clone(&running.borrow())
+            }
+            Ok(KeysAtShutdown::TakeKeys) | Err(_) => Arc::default(),
+        };
+        if !matches!(timeout(WITHDRAW_LIMIT, self.part(&last)).await, Ok(Ok(()))) {
+            tracing::warn!("the store does not answer, the keys are left to their TTL");
+        }
+    }
+
+    /// The last round.
+    async fn part(&mut self, containers: &[Arc<Registration>]) -> Result<(), StoreUnavailable> {
+        self.round(containers).await?;
+        self.save_answers();
+        if self.known.ours.is_empty() && self.way == Way::Transactions {
+            self.end_lease().await?;
+        }
+        self.remove_empty_directories().await;
+        Ok(())
+    }
+
+    fn period(&self) -> Duration {
+        Duration::from_secs(self.ttl) / REFRESHES_PER_LIFE
+    }
+
+    fn until_renewal(&self) -> Duration {
+        let since = self.renewed.map(|renewed| renewed.elapsed());
+        since.map_or(Duration::ZERO, |since| {
+            until_together(self.period().saturating_sub(since), self.period())
+        })
+    }
+
+    /// What is to be there. Keys of containers that have not changed are those of the last time.
+    fn wanted(&mut self, running: &[Arc<Registration>]) -> Wanted {
+        let surroundings = HostSettings {
+            prefix: &self.prefix,
+            advertised: self.advertised.as_deref(),
+            hostname: &self.hostname,
+            engine: &self.engine,
+            network: &self.network,
+        };
+        let leases = self.known.leases;
+        let make = |container: &Registration| {
+            let container = std::slice::from_ref(container);
+            let plain = self.layouts.contains(&RegistryLayout::Plain);
+            let plain = plain.then(|| wanted(container, surroundings.prefix, surroundings.advertised));
+            let mut own = own_keys(container, &self.layouts, surroundings);
+            if leases {
+                own.extend(instance_documents(container, surroundings));
+            }
+            ContainerKeys::new(plain.unwrap_or_default(), own)
+        };
+        Wanted::new(self.made.keys(running, leases, make), self.settled.as_deref())
+    }
+
+    /// One round: what should not be there goes, what should be is written, and all is renewed when it is time. False when others
+    /// were faster each time.
+    async fn round(&mut self, containers: &[Arc<Registration>]) -> Result<bool, StoreUnavailable> {
+        if containers.is_empty() && self.known.ours.is_empty() && self.way == Way::Unknown {
+            // An engine without containers has nothing to say to the store.
+            self.renewed = Some(Instant::now());
+            return Ok(true);
+        }
+        for _ in 0..TRIES {
+            if self.way == Way::Unknown {
+                self.choose_way().await?;
+            }
+            let wanted = self.wanted(containers);
+            let is_settled = self.settle(&wanted).await?;
+            if self.until_renewal().is_zero() {
+                self.renew().await?;
+            } else if is_settled {
+                if wanted.scope.is_none() {
+                    self.known.tidy(&wanted.keys());
+                }
+                self.settled = Some(wanted.containers);
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Has what is known follow what is wanted by one decision. True when there was nothing to decide.
+    async fn settle(&mut self, wanted: &Wanted) -> Result<bool, StoreUnavailable> {
+        let mut unsure = self.known.doubtful();
+        // Whoever stands beside a key takes its place.
+        unsure.extend(
+            given_up(wanted, &self.known)
+                .into_iter()
+                .map(|key| directory_of(key).to_owned()),
+        );
+        for directory in unsure {
+            self.look(&directory).await?;
+        }
+        let batches = decide(wanted, &self.known);
+        if batches.is_empty() {
+            return Ok(true);
+        }
+        match self.way {
+            Way::Unknown => {}
+            Way::Transactions => self.transact(batches).await?,
+            Way::SingleWrites => self.write_singly(batches).await?,
+        }
+        Ok(false)
+    }
+
+    /// Finds out what the store knows, and what is in it.
+    async fn choose_way(&mut self) -> Result<(), StoreUnavailable> {
+        self.known.refused.clear();
+        self.known.leases = self.take_lease().await?;
+        self.lists.clear();
+        let index = self.look(&self.prefix.clone()).await?;
+        // A directory that may not be read has no index.
+        let next = (index > 0).then_some(index + 1);
+        self.events = Some(Events::new(&self.store, &self.prefix, true, next));
+        if self.known.leases {
+            self.way = Way::Transactions;
+            self.renewed = Some(Instant::now());
+        } else {
+            self.way = Way::SingleWrites;
+            self.renewed = None;
+        }
+        Ok(())
+    }
+
+    /// Gives all keys their whole time once more.
+    async fn renew(&mut self) -> Result<(), StoreUnavailable> {
+        self.settled = None;
+        self.known.refused.clear();
+        match self.way {
+            Way::Unknown => {}
+            Way::Transactions => {
+                if !self.renew_lease().await? {
+                    self.way = Way::Unknown;
+                }
+                self.looks_around = true;
+            }
+            Way::SingleWrites => {
+                if self.may_transact().await {
+                    self.way = Way::Unknown;
+                    return Ok(());
+                }
+                self.renew_singly().await?;
+            }
+        }
+        self.renewed = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Looks at the next few directories with keys of this engine, or with such that stand in their way.
+    async fn look_around(&mut self) -> Result<(), StoreUnavailable> {
+        let directories = self.known.directories();
+        let next = directories.iter().filter(|name| **name > self.looked_at);
+        let most = LOOKED_AT.min(directories.len());
+        let next: Vec<String> = next.chain(&directories).take(most).cloned().collect();
+        for directory in next {
+            self.look(&directory).await?;
+            self.looked_at = directory;
+        }
+        Ok(())
+    }
+
+    /// Learns what stands in the way of a write.
+    async fn look_for(&mut self, key: &str) -> Result<(), StoreUnavailable> {
+        if self.look(directory_of(key)).await? == 0 {
+            // Who may not read would try for ever.
+            self.known.refused.insert(key.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Learns what is below a directory, and returns the index of the store; 0 when it may not be read.
+    async fn look(&mut self, directory: &str) -> Result<u64, StoreUnavailable> {
+        self.settled = None;
+        let options = GetOptions {
+            recursive: true,
+            ..GetOptions::default()
+        };
+        let mut found = BTreeMap::new();
+        let index = match self.store.get(directory, options).await {
+            Ok(answer) => {
+                collect(answer.event.node, &mut found);
+                answer.index
+            }
+            Err(SdkError::Store {
+                code: KEY_NOT_FOUND,
+                index,
+                ..
+            }) => index,
+            Err(error) => return self.refuse(directory, error).map(|()| 0),
+        };
+        self.known.listed(directory, &found);
+        Ok(index)
+    }
+
+    /// Returns when somebody else did something about which there is something to do.
+    async fn disturbed(&mut self) {
+        if self.way == Way::SingleWrites {
+            // Each write has the whole list written: its answer may, too.
+            self.save_answers();
+        }
+        self.remove_empty_directories().await;
+        if std::mem::take(&mut self.looks_around) {
+            self.save_answers();
+            if self.look_around().await.is_ok() {
+                return;
+            }
+        }
+        while let Some(events) = &mut self.events {
+            let disturbs = match events.next().await {
+                Ok(EventOrGap::Event(answer)) => self.heard(answer.event),
+                Ok(EventOrGap::Resumed) => false,
+                Ok(EventOrGap::Gap(why)) => {
+                    tracing::debug!(why, "changes of keys were missed");
+                    // The next round begins with a look at everything.
+                    self.way = Way::Unknown;
+                    true
+                }
+                Err(_) => {
+                    sleep(AFTER_FAILURE).await;
+                    false
+                }
+            };
+            if disturbs {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// A key has another value, or is gone. True when there is something to do.
+    fn heard(&mut self, event: Event) -> bool {
+        let node = event.node;
+        let is_gone = matches!(event.action.as_str(), "delete" | "expire" | "compareAndDelete");
+        let value = node.value.filter(|_| !is_gone && !node.dir);
+        // A new directory says nothing of keys.
+        let disturbs =
+            (is_gone || value.is_some()) && self.known.told(&node.key, node.modified_index, value.as_deref());
+        if disturbs {
+            self.settled = None;
+        }
+        disturbs
+    }
+
+    fn save_answers(&mut self) {
+        if std::mem::take(&mut self.is_unsaved) {
+            self.registered.save(&self.known);
+        }
+    }
+
+    /// Says what was written.
+    fn tell(&mut self, write: &Write) {
+        let Write {
+            key, to, container, ..
+        } = write;
+        // Documents say the same at more length, and a renewal nothing new.
+        let is_news = write.from != write.to && !key.contains("/_");
+        match (to, container) {
+            (Some(_), _) if !is_news => {}
+            (Some(value), Some(_)) => tracing::info!(key, value, ttl = self.ttl, "registered"),
+            (Some(value), None) => tracing::info!(key, value, "left to the next one"),
+            (None, _) => {
+                if is_news {
+                    tracing::info!(key, "no longer registered");
+                }
+                self.emptied.insert(directory_of(key).to_owned());
+            }
+        }
+        self.refused.remove(key);
+        self.is_unsaved = true;
+    }
+
+    /// A service's directory goes with its last key; the store keeps one that is not empty.
+    async fn remove_empty_directories(&mut self) {
+        // It may be dropped at any time: a directory is forgotten when it was dealt with.
+        while let Some(level) = self.deepest_emptied() {
+            let mut removals = JoinSet::new();
+            let mut waiting = level.into_iter();
+            loop {
+                // Together they share the store's flushes.
+                while removals.len() < REMOVED_AT_ONCE
+                    && let Some(directory) = waiting.next()
+                {
+                    if self.is_of_service(&directory) && !self.known.is_in(&directory) {
+                        removals.spawn(remove_empty(self.store.clone(), directory));
+                    } else {
+                        self.emptied.remove(&directory);
+                    }
+                }
+                let Some(removal) = removals.join_next().await else {
+                    break;
+                };
+                let Ok((directory, is_removed)) = removal else {
+                    return;
+                };
+                self.emptied.remove(&directory);
+                if is_removed {
+                    self.emptied.insert(directory_of(&directory).to_owned());
+                }
+            }
+        }
+    }
+
+    /// Directories that may be empty: those that stand lowest, since those above them become empty by their removal.
+    fn deepest_emptied(&self) -> Option<Vec<String>> {
+        let depth = |directory: &String| directory.matches('/').count();
+        let deepest = self.emptied.iter().map(depth).max()?;
+        let level = self
+            .emptied
+            .iter()
+            .filter(|directory| depth(directory) == deepest);
+        Some(level.cloned().collect())
+    }
+
+    /// Whether a directory is that of a service or below it. The hidden ones are used by all.
+    fn is_of_service(&self, directory: &str) -> bool {
+        let is_below = |root: &str| {
+            let rest = directory.strip_prefix(root).filter(|rest| rest.starts_with('/'));
+            rest.is_some_and(|rest| !rest.starts_with("/_") || rest.matches('/').count() > 1)
+        };
+        [
+            self.prefix.as_str(),
+            layouts::SKYDNS,
+            traefik::BACKENDS,
+            traefik::FRONTENDS,
+        ]
+        .iter()
+        .any(|root| is_below(root))
+    }
+
+    /// A refusal of the key itself is told and left; everything else means that the store is away, and whether the key was
+    /// written is unknown: the next round finds out.
+    fn refuse(&mut self, key: &str, error: SdkError) -> Result<(), StoreUnavailable> {
+        self.settled = None;
+        if !error.is_store_refusal() {
+            return Err(StoreUnavailable(error));
+        }
+        self.known.refused.insert(key.to_owned());
+        if self.refused.insert(key.to_owned()) {
+            tracing::warn!(key, %error, "the store refuses the key");
+        }
+        Ok(())
+    }
+}
+
+/// All files at and below a node.
+fn collect(node: Node, found: &mut BTreeMap<String, StoredKey>) {
+    if let Some(value) = node.value.filter(|_| !node.dir) {
+        let index = node.modified_index;
+        found.insert(node.key, StoredKey { value, index });
+    }
+    for node in node.nodes {
+        collect(node, found);
+    }
+}
+
+/// Removes a directory if it is empty, and says whether it did.
+async fn remove_empty(store: EtcdClient, directory: String) -> (String, bool) {
+    let empty = DeleteOptions {
+        dir: true,
+        ..DeleteOptions::default()
+    };
+    let answer = store.delete(&directory, &empty).await;
+    if let Err(error) = &answer {
+        tracing::debug!(directory, %error, "the directory stays");
+    }
+    (directory, answer.is_ok())
+}
+
+#[cfg(test)]
+mod tests;

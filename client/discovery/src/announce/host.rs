@@ -1,0 +1,57 @@
+//! What others call this host, and where they reach its engine.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::service_settings::why_no_segment;
+
+/// The name of this host; one that cannot be a part of a key says nothing.
+pub fn hostname() -> String {
+    let name = nix::unistd::gethostname()
+        .ok()
+        .and_then(|name| name.into_string().ok());
+    name.filter(|name| why_no_segment(name).is_none())
+        .unwrap_or_else(|| "localhost".to_owned())
+}
+
+/// Where others reach the engine's API, if it listens for them: at the name that this host advertises, or its own.
+pub fn engine_url(addresses: &[SocketAddr], advertised: Option<&str>) -> Option<String> {
+    let address = addresses.iter().find(|address| !address.ip().is_loopback())?;
+    let port = address.port();
+    let name = advertised.map(|name| match name.parse() {
+        Ok(IpAddr::V6(address)) => format!("[{address}]"),
+        _ => name.to_owned(),
+    });
+    let everywhere = || address.ip().is_unspecified().then(hostname);
+    let place = name
+        .or_else(everywhere)
+        .map_or_else(|| address.to_string(), |name| format!("{name}:{port}"));
+    Some(format!("https://{place}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{engine_url, hostname};
+
+    #[test]
+    fn the_engine_is_told_where_others_reach_it() {
+        let url = |addresses: &[&str], advertised| {
+            let addresses: Vec<_> = addresses.iter().map(|text| text.parse().unwrap()).collect();
+            engine_url(&addresses, advertised)
+        };
+        let told = |text: &str| Some(text.to_owned());
+        assert_eq!(url(&[], Some("a.example")), None);
+        assert_eq!(url(&["127.0.0.1:2376"], Some("a.example")), None);
+        assert_eq!(url(&["10.0.0.1:2376"], None), told("https://10.0.0.1:2376"));
+        assert_eq!(url(&["[fd00::1]:2376"], None), told("https://[fd00::1]:2376"));
+        assert_eq!(
+            url(&["127.0.0.1:2376", "0.0.0.0:2377"], Some("a.example")),
+            told("https://a.example:2377")
+        );
+        assert_eq!(
+            url(&["[::]:2376"], Some("fd00::2")),
+            told("https://[fd00::2]:2376")
+        );
+        let own = url(&["0.0.0.0:2376"], None).unwrap();
+        assert_eq!(own, format!("https://{}:2376", hostname()));
+    }
+}

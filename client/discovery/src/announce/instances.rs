@@ -1,0 +1,230 @@
+//! The keys of running containers. Pure, but for the question where the host is.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use berth_wire::registration::{RegisteredPort, Registration};
+
+use super::service_settings::{RefusedName, ServiceSettings};
+
+/// Length of a short id.
+pub const SHORT_ID: usize = 12;
+
+/// The protocols that ports have.
+const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
+
+/// An address behind the default route. Nothing is sent there.
+const ELSEWHERE: &str = "192.0.2.1:9";
+
+/// One port of one container under one name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Instance {
+    /// The service's key, `PREFIX/NAME/PORT-PROTOCOL`.
+    pub(super) key: String,
+    /// Where it stands while another one has that.
+    pub(super) beside: String,
+    /// `ip:port`
+    pub(super) value: String,
+    /// The short id.
+    pub(super) container: String,
+    /// The name is the container's own, and not that of its service.
+    pub(super) own_name: bool,
+}
+
+impl Instance {
+    pub(super) fn keys(&self) -> [&str; 2] {
+        [&self.key, &self.beside]
+    }
+}
+
+/// What the last part of a key says, `PORT-PROTOCOL` or `PORT-PROTOCOL.ID`; none for keys that are something else.
+pub fn parse_place(name: &str) -> Option<(u16, &str, Option<&str>)> {
+    let (name, id) = match name.split_once('.') {
+        Some((name, id)) => (name, Some(id)),
+        None => (name, None),
+    };
+    let (port, protocol) = name.split_once('-')?;
+    let known = PROTOCOLS.contains(&protocol);
+    Some((port.parse().ok().filter(|_| known)?, protocol, id))
+}
+
+/// The key that one with an id stands beside; none for the key itself.
+pub(super) fn first_of(key: &str) -> Option<&str> {
+    let (_, name) = key.rsplit_once('/')?;
+    let (_, _, id) = parse_place(name)?;
+    key.strip_suffix(id?)?.strip_suffix('.')
+}
+
+/// Whether a key is that of a service, which one instance leaves to another.
+pub(super) fn is_shared(key: &str) -> bool {
+    let place = key.rsplit_once('/').and_then(|(_, name)| parse_place(name));
+    place.is_some_and(|(_, _, id)| id.is_none())
+}
+
+/// Whether other engines may write the key too. What they do not write is not compared before it is changed: a comparison
+/// stands in the first line of a request, and a document may be longer than that can be.
+pub(super) fn others_write(key: &str) -> bool {
+    is_shared(key) || first_of(key).is_some()
+}
+
+/// One for each port of each running container that can be reached, and one more where its service has another name.
+pub(super) fn wanted(running: &[Registration], prefix: &str, advertised: Option<&str>) -> Vec<Instance> {
+    let mut instances = Vec::new();
+    for container in running.iter().filter(|container| container.is_found()) {
+        let Some(id) = container.container_id.get(..SHORT_ID) else {
+            continue;
+        };
+        for endpoint in &container.endpoints {
+            let settings = ServiceSettings::new(container, endpoint.port);
+            if settings.is_ignored() {
+                continue;
+            }
+            let Ok(value) = address(endpoint, advertised) else {
+                continue;
+            };
+            let service = settings.name().ok().flatten();
+            let service = service.filter(|service| *service != container.name);
+            for name in [Some(container.name.as_str()), service].into_iter().flatten() {
+                let key = format!("{prefix}/{name}/{}-{}", endpoint.port, endpoint.protocol);
+                instances.push(Instance {
+                    beside: format!("{key}.{id}"),
+                    key,
+                    value: value.clone(),
+                    container: id.to_owned(),
+                    own_name: name == container.name,
+                });
+            }
+        }
+    }
+    instances
+}
+
+/// The names of services that containers cannot be registered under.
+pub(super) fn refused_names(running: &[Registration]) -> BTreeSet<RefusedName> {
+    let names = running.iter().flat_map(|container| {
+        let endpoints = container.endpoints.iter();
+        endpoints.map(|endpoint| ServiceSettings::new(container, endpoint.port))
+    });
+    names
+        .filter(|settings| !settings.is_ignored())
+        .filter_map(|settings| settings.name().err())
+        .collect()
+}
+
+/// Which of a key's instances is to stand in it: the container of that very name, for whoever reads the key looks for that; or
+/// else the one that stands there by the value that was written; or else one that has no place yet.
+pub(super) fn first_choice<'a>(
+    instances: &[&'a Instance],
+    written: Option<&str>,
+    stands_beside: impl Fn(&Instance) -> bool,
+) -> Option<&'a Instance> {
+    let find = |fits: &dyn Fn(&Instance) -> bool| instances.iter().find(|instance| fits(instance));
+    find(&|instance| instance.own_name)
+        .or_else(|| find(&|instance| Some(instance.value.as_str()) == written))
+        .or_else(|| find(&|instance| !stands_beside(instance)))
+        .or_else(|| instances.first())
+        .copied()
+}
+
+/// Where others reach the port: at the host where that is known and leads there, or at the container's own address. Or else why
+/// nobody does.
+pub(super) fn address(endpoint: &RegisteredPort, advertised: Option<&str>) -> Result<String, &'static str> {
+    let at_host = |host: &str, port: u16| match host.parse::<Ipv6Addr>() {
+        Ok(host) => format!("[{host}]:{port}"),
+        Err(_) => format!("{host}:{port}"),
+    };
+    let published = endpoint
+        .published
+        .as_deref()
+        .and_then(|text| text.parse::<SocketAddr>().ok());
+    let found = match (advertised, published, &endpoint.address) {
+        (Some(host), Some(published), _) if !published.ip().is_loopback() => at_host(host, published.port()),
+        (_, _, Some(own)) => own.clone(),
+        (Some(host), _, None) => at_host(host, endpoint.port),
+        (None, _, None) => {
+            let host = way_out().ok_or("this host has no address that others reach: set --advertise-host")?;
+            SocketAddr::new(host, endpoint.port).to_string()
+        }
+    };
+    why_unreachable(&found).map_or(Ok(found), Err)
+}
+
+/// Why nobody else reaches an address; none if somebody may.
+pub fn why_unreachable(address: &str) -> Option<&'static str> {
+    let (host, _) = address.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let local = host.trim_end_matches('.').to_ascii_lowercase();
+    let ip = host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+    if host.is_empty() || ip.is_some_and(|ip| ip.is_unspecified()) {
+        Some("its address is empty")
+    } else if ip.is_some_and(|ip| ip.is_loopback()) || local == "localhost" || local.ends_with(".localhost") {
+        Some("its address is loopback, where every host finds only itself")
+    } else {
+        None
+    }
+}
+
+/// The address by which this host speaks with others.
+fn way_out() -> Option<IpAddr> {
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    socket.connect(ELSEWHERE).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_a_port_is_reached() {
+        let port = |address: Option<&str>, published: Option<&str>| RegisteredPort {
+            port: 80,
+            protocol: "tcp".to_owned(),
+            address: address.map(str::to_owned),
+            published: published.map(str::to_owned),
+        };
+        let own = Some("172.29.0.2:80");
+        for (endpoint, advertised, wanted) in [
+            (port(own, Some("0.0.0.0:8000")), None, "172.29.0.2:80"),
+            (port(own, Some("0.0.0.0:8000")), Some("10.0.0.1"), "10.0.0.1:8000"),
+            (port(own, Some("[::]:8000")), Some("fd00::1"), "[fd00::1]:8000"),
+            (
+                port(own, Some("127.0.0.1:8000")),
+                Some("10.0.0.1"),
+                "172.29.0.2:80",
+            ),
+            (port(own, None), Some("10.0.0.1"), "172.29.0.2:80"),
+            (port(None, None), Some("a.example"), "a.example:80"),
+        ] {
+            assert_eq!(address(&endpoint, advertised).as_deref(), Ok(wanted));
+        }
+        for (endpoint, advertised) in [
+            (port(own, Some("0.0.0.0:8000")), Some("127.0.0.1")),
+            (port(own, Some("0.0.0.0:8000")), Some("::1")),
+            (port(own, Some("0.0.0.0:8000")), Some("Localhost.")),
+            (port(None, None), Some("0.0.0.0")),
+            (port(Some("[::ffff:127.1.2.3]:80"), None), None),
+            (port(Some("[::]:80"), None), None),
+            (port(Some(":80"), None), None),
+        ] {
+            assert!(
+                address(&endpoint, advertised).is_err(),
+                "{endpoint:?} {advertised:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn keys_with_an_id_name_the_first() {
+        assert_eq!(
+            first_of("/services/a.b/80-tcp.0123"),
+            Some("/services/a.b/80-tcp")
+        );
+        assert_eq!(first_of("/services/a.b/80-tcp"), None);
+        assert!(is_shared("/services/a.b/80-tcp"));
+        for other in ["80-tcp.0123", "0123456789ab-80-tcp", "a.example:0123456789ab:80"] {
+            assert!(!is_shared(&format!("/services/web/{other}")), "{other}");
+        }
+        assert_eq!(first_of("/services/web/a.example:0123456789ab:80"), None);
+    }
+}

@@ -1,0 +1,298 @@
+//! Further ways to write where containers are, for programs that read them. Each key has the id of its container, so that nobody
+//! else writes it.
+
+use std::collections::BTreeMap;
+
+use berth_wire::registration::{RegisteredPort, Registration};
+use serde::Serialize;
+
+use super::instances::{SHORT_ID, address};
+use super::service_settings::ServiceSettings;
+use super::texts::Texts;
+use crate::layout::RegistryLayout;
+
+/// Where SkyDNS looks for the names of its usual domain, `skydns.local`.
+pub(super) const SKYDNS: &str = "/skydns/local/skydns";
+
+/// Longest label of a name in DNS.
+const LONGEST_LABEL: usize = 63;
+
+/// What the keys of all containers have in common.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct HostSettings<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) advertised: Option<&'a str>,
+    /// The name of this host.
+    pub(super) hostname: &'a str,
+    /// The URL of the engine's own API; empty if it does not listen for others.
+    pub(super) engine: &'a str,
+    /// The name of the network with the engine's bridges; empty where there is no engine.
+    pub(super) network: &'a str,
+}
+
+/// A key that only this engine writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct OwnKey {
+    pub(super) key: String,
+    pub(super) value: String,
+    /// The short id of the container.
+    pub(super) container: String,
+}
+
+/// The value of the layout `json`.
+#[derive(Debug, Serialize)]
+struct Document<'a> {
+    service: &'a str,
+    name: &'a str,
+    container: &'a str,
+    port: u16,
+    protocol: &'a str,
+    address: &'a str,
+    tags: Vec<String>,
+    attributes: BTreeMap<String, &'a str>,
+}
+
+/// The value of the layout `skydns`.
+#[derive(Debug, Serialize)]
+struct SkydnsRecord<'a> {
+    host: &'a str,
+    port: u16,
+}
+
+/// One port that can be reached.
+pub(super) struct Place<'a> {
+    pub(super) container: &'a Registration,
+    /// The short id.
+    pub(super) id: &'a str,
+    pub(super) endpoint: &'a RegisteredPort,
+    pub(super) settings: ServiceSettings<'a>,
+    /// `ip:port`
+    pub(super) address: String,
+}
+
+/// The keys of running containers in these layouts; `plain` has none of this kind.
+pub(super) fn own_keys(
+    running: &[Registration],
+    layouts: &[RegistryLayout],
+    surroundings: HostSettings<'_>,
+) -> Vec<OwnKey> {
+    let found = running.iter().filter(|container| container.is_found());
+    let places = found.flat_map(|container| {
+        let endpoints = container.endpoints.iter();
+        endpoints.filter_map(move |endpoint| Place::new(container, endpoint, surroundings.advertised))
+    });
+    places
+        .flat_map(|place| {
+            let keys = layouts.iter().flat_map(|layout| match layout {
+                RegistryLayout::Plain => Vec::new(),
+                RegistryLayout::Json => place.json(surroundings.prefix).into_iter().collect(),
+                RegistryLayout::Skydns => place.skydns().into_iter().collect(),
+                RegistryLayout::Registrator => vec![place.registrator(surroundings)],
+                RegistryLayout::Traefik => place.traefik(),
+            });
+            keys.collect::<Vec<_>>()
+        })
+        .collect()
+}
+
+impl<'a> Place<'a> {
+    fn new(
+        container: &'a Registration,
+        endpoint: &'a RegisteredPort,
+        advertised: Option<&str>,
+    ) -> Option<Self> {
+        let settings = ServiceSettings::new(container, endpoint.port);
+        if settings.is_ignored() {
+            return None;
+        }
+        Some(Self {
+            container,
+            id: container.container_id.get(..SHORT_ID)?,
+            endpoint,
+            settings,
+            address: address(endpoint, advertised).ok()?,
+        })
+    }
+
+    /// The name of the service, or else the container's own.
+    pub(super) fn service(&self) -> &'a str {
+        let service = self.settings.name().ok().flatten();
+        service.unwrap_or(&self.container.name)
+    }
+
+    /// Names the port among all, as a label of DNS.
+    pub(super) fn label(&self) -> String {
+        format!("{}-{}-{}", self.id, self.endpoint.port, self.endpoint.protocol)
+    }
+
+    pub(super) fn key(&self, key: String, value: String) -> OwnKey {
+        OwnKey {
+            key,
+            value,
+            container: self.id.to_owned(),
+        }
+    }
+
+    /// `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`: hidden, so that who lists or watches the prefix sees each container once.
+    fn json(&self, prefix: &str) -> Option<OwnKey> {
+        let texts = Texts::of(&self.settings);
+        let document = Document {
+            service: self.service(),
+            name: &self.container.name,
+            container: self.id,
+            port: self.endpoint.port,
+            protocol: &self.endpoint.protocol,
+            address: &self.address,
+            tags: texts.tags,
+            attributes: texts.attributes,
+        };
+        let key = format!("{prefix}/_json/{}/{}", self.service(), self.label());
+        Some(self.key(key, serde_json::to_string(&document).ok()?))
+    }
+
+    /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS answers as `SERVICE.skydns.local`.
+    fn skydns(&self) -> Option<OwnKey> {
+        let (host, port) = self.address.rsplit_once(':')?;
+        let record = SkydnsRecord {
+            host: host.trim_start_matches('[').trim_end_matches(']'),
+            port: port.parse().ok()?,
+        };
+        let key = format!("{SKYDNS}/{}/{}", dns_label(self.service()), self.label());
+        Some(self.key(key, serde_json::to_string(&record).ok()?))
+    }
+
+    /// `PREFIX/SERVICE/HOST:ID:PORT`, with `:udp` behind it for that protocol.
+    fn registrator(&self, surroundings: HostSettings<'_>) -> OwnKey {
+        let RegisteredPort { port, protocol, .. } = self.endpoint;
+        let protocol = if protocol == "tcp" {
+            String::new()
+        } else {
+            format!(":{protocol}")
+        };
+        let HostSettings { prefix, hostname, .. } = surroundings;
+        let service = self.settings.registrator_name();
+        let key = format!("{prefix}/{service}/{hostname}:{}:{port}{protocol}", self.id);
+        self.key(key, self.address.clone())
+    }
+}
+
+/// A name as SkyDNS can be asked for it: in small letters, and with a dash for whatever no host's name has.
+pub(super) fn dns_label(name: &str) -> String {
+    let letters = name.chars().take(LONGEST_LABEL).map(|letter| match letter {
+        '_' => '_',
+        letter if letter.is_ascii_alphanumeric() => letter.to_ascii_lowercase(),
+        _ => '-',
+    });
+    letters.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AROUND: HostSettings<'_> = HostSettings {
+        prefix: "/services",
+        advertised: None,
+        hostname: "host1",
+        engine: "",
+        network: "",
+    };
+
+    fn container(ports: &[(u16, &str)], variables: &[(&str, &str)]) -> Registration {
+        let endpoint = |(port, protocol): &(u16, &str)| RegisteredPort {
+            port: *port,
+            protocol: (*protocol).to_owned(),
+            address: Some(format!("10.0.0.2:{port}")),
+            published: None,
+        };
+        let variables = variables.iter();
+        Registration {
+            container_id: "0123456789abcdef".repeat(4),
+            name: "one".to_owned(),
+            image: "registry.example:5000/team/Web:1.2".to_owned(),
+            service_variables: variables
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+                .collect(),
+            labels: BTreeMap::new(),
+            endpoints: ports.iter().map(endpoint).collect(),
+            ..Registration::default()
+        }
+    }
+
+    fn keys(container: Registration, layout: RegistryLayout) -> Vec<(String, String)> {
+        let keys = own_keys(&[container], &[layout], AROUND);
+        keys.into_iter().map(|found| (found.key, found.value)).collect()
+    }
+
+    fn pair(key: &str, value: &str) -> (String, String) {
+        (key.to_owned(), value.to_owned())
+    }
+
+    #[test]
+    fn json_has_everything() {
+        let variables = [
+            ("SERVICE_NAME", "api"),
+            ("SERVICE_TAGS", r"a,,b\,c"),
+            ("SERVICE_REGION", "us"),
+            ("SERVICE_80_REGION", "eu"),
+            ("SERVICE_81_ZONE", "1"),
+        ];
+        let value = concat!(
+            r#"{"service":"api","name":"one","container":"0123456789ab","port":80,"protocol":"tcp","#,
+            r#""address":"10.0.0.2:80","tags":["a","b,c"],"attributes":{"region":"eu"}}"#
+        );
+        assert_eq!(
+            keys(container(&[(80, "tcp")], &variables), RegistryLayout::Json),
+            [pair("/services/_json/api/0123456789ab-80-tcp", value)]
+        );
+    }
+
+    #[test]
+    fn skydns_finds_labels() {
+        for (name, label) in [
+            ("Api", "api"),
+            ("a.b c", "a-b-c"),
+            ("../x", "one"),
+            ("größe", "gr--e"),
+        ] {
+            let container = container(&[(53, "udp")], &[("SERVICE_NAME", name)]);
+            let key = format!("/skydns/local/skydns/{label}/0123456789ab-53-udp");
+            let value = r#"{"host":"10.0.0.2","port":53}"#;
+            assert_eq!(keys(container, RegistryLayout::Skydns), [pair(&key, value)]);
+        }
+        let mut container = container(&[(80, "tcp")], &[]);
+        container.endpoints[0].address = Some("[fd00::1]:80".to_owned());
+        let [(_, value)] = keys(container, RegistryLayout::Skydns)
+            .try_into()
+            .expect("one key");
+        assert_eq!(value, r#"{"host":"fd00::1","port":80}"#);
+    }
+
+    #[test]
+    fn registrator_names_services_by_image_and_port() {
+        let both = [(80, "tcp"), (53, "udp")];
+        for (ports, variables, wanted) in [
+            (&both[..1], &[][..], &["Web/host1:0123456789ab:80"][..]),
+            (
+                &both,
+                &[],
+                &["Web-80/host1:0123456789ab:80", "Web-53/host1:0123456789ab:53:udp"],
+            ),
+            (
+                &both,
+                &[("SERVICE_NAME", "api"), ("SERVICE_53_NAME", "dns")],
+                &["api-80/host1:0123456789ab:80", "dns/host1:0123456789ab:53:udp"],
+            ),
+            (
+                &both[..1],
+                &[("SERVICE_NAME", "a/b")],
+                &["Web/host1:0123456789ab:80"],
+            ),
+        ] {
+            let found = keys(container(ports, variables), RegistryLayout::Registrator);
+            let found: Vec<_> = found.into_iter().map(|(key, _)| key).collect();
+            let wanted: Vec<_> = wanted.iter().map(|key| format!("/services/{key}")).collect();
+            assert_eq!(found, wanted);
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! What this engine has written into the store, kept in a file over its restarts. A process that nobody follows keeps no file.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+
+use super::known::{Doubt, KnownKeys, Ours};
+
+/// The version of the file's format. Older engines read `version` and `keys` and leave out the rest.
+const VERSION: u32 = 1;
+
+/// Where the leases of engines are.
+pub(super) const LEASES: &str = "/_berth/leases";
+
+/// The key that all keys of this engine hang on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Lease {
+    /// Names this data directory among all, at random. Names of hosts are not unique.
+    host: String,
+    /// Tells this holder from whoever had the lease before, or has it by now.
+    pub(super) value: String,
+    /// What it had until the last change, which may not have been carried out.
+    before: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct Document {
+    version: u32,
+    #[serde(default)]
+    saves: u64,
+    keys: BTreeMap<String, String>,
+    #[serde(default)]
+    lease: Lease,
+    #[serde(default)]
+    details: BTreeMap<String, Details>,
+}
+
+/// The same to write.
+#[derive(Serialize)]
+struct Saved<'a> {
+    version: u32,
+    saves: u64,
+    keys: BTreeMap<&'a str, &'a str>,
+    lease: &'a Lease,
+    details: BTreeMap<&'a str, Details>,
+}
+
+/// What newer engines know of a key.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Details {
+    container: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    leased: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    doubtful: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<String>,
+}
+
+/// A line of the journal beside the file: what has become of a key since the file was written.
+#[derive(Debug, Serialize, Deserialize)]
+struct Line {
+    /// Which file it goes with.
+    saves: u64,
+    key: String,
+    /// None for a key that is no longer known.
+    value: Option<String>,
+    #[serde(flatten)]
+    details: Details,
+}
+
+/// The file, and the lease that is named in it.
+#[derive(Debug)]
+pub struct RegisteredKeys {
+    /// None for a process that nobody follows: what it leaves goes with its lease.
+    path: Option<PathBuf>,
+    pub(super) lease: Lease,
+    keys: BTreeMap<String, Ours>,
+    /// How often the file was written.
+    saves: u64,
+}
+
+impl Lease {
+    /// Its key in the store.
+    pub(super) fn key(&self) -> String {
+        format!("{LEASES}/{}", self.host)
+    }
+
+    /// Whether a value is one that was written here.
+    pub(super) fn is_own(&self, value: &str) -> bool {
+        !value.is_empty() && (value == self.value || value == self.before)
+    }
+
+    /// Goes on with a new value in the place of the one that is there, if one is.
+    pub(super) fn change(&mut self, there: Option<&str>) -> io::Result<()> {
+        if self.host.is_empty() {
+            self.host = random()?;
+        }
+        if there == Some(self.before.as_str()) {
+            // The last change was not carried out, and may still be: it is the same once more.
+            return Ok(());
+        }
+        let last = std::mem::replace(&mut self.value, random()?);
+        self.before = there.map_or(last, str::to_owned);
+        Ok(())
+    }
+
+    /// Somebody else has the lease: a copy of this data directory on another host. This one goes on under a new name.
+    pub(super) fn replaced(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// 128 bits that nobody else has.
+fn random() -> io::Result<String> {
+    let mut bytes = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+impl Details {
+    fn of(ours: &Ours) -> Self {
+        Self {
+            container: ours.container.clone(),
+            leased: ours.leased,
+            doubtful: ours.doubt.is_some(),
+            before: ours.doubt.as_ref().and_then(|doubt| doubt.before.clone()),
+        }
+    }
+
+    fn with(self, value: String) -> Ours {
+        Ours {
+            value,
+            index: 0,
+            container: self.container,
+            leased: self.leased,
+            doubt: self.doubtful.then_some(Doubt { before: self.before }),
+        }
+    }
+}
+
+/// The journal beside a file. Engines that do not know it leave it alone, and lose what it has.
+fn journal(path: &Path) -> PathBuf {
+    path.with_extension("journal")
+}
+
+fn append(path: &Path, lines: impl Iterator<Item = Line>) -> io::Result<()> {
+    let mut text = Vec::new();
+    for line in lines {
+        serde_json::to_writer(&mut text, &line)?;
+        text.push(b'\n');
+    }
+    let mut file = File::options().append(true).create(true).open(path)?;
+    file.write_all(&text)
+}
+
+impl RegisteredKeys {
+    /// An empty list that ends with the process.
+    pub fn of_this_process() -> Self {
+        Self {
+            path: None,
+            lease: Lease::default(),
+            keys: BTreeMap::new(),
+            saves: 0,
+        }
+    }
+
+    /// Opens the list at `path`; there is none before the first key.
+    pub fn open(path: &Path) -> anyhow::Result<Self> {
+        let mut registered = Self {
+            path: Some(path.to_owned()),
+            ..Self::of_this_process()
+        };
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(registered),
+            read => read.with_context(|| path.display().to_string())?,
+        };
+        let document: Document = match serde_json::from_slice(&bytes) {
+            Ok(document) => document,
+            // Nobody has waited for the disk, so a power cut may have taken it.
+            Err(error) => {
+                let path = path.display();
+                tracing::warn!(%path, %error, "the list of registered keys is damaged: keys of what has ended since go by their time to live");
+                return Ok(registered);
+            }
+        };
+        if document.version != VERSION {
+            bail!(
+                "{}: this list of registered keys has version {} and was written by a newer berth: start that one",
+                path.display(),
+                document.version
+            );
+        }
+        let mut details = document.details;
+        let keys = document.keys.into_iter().map(|(key, value)| {
+            let details = details.remove(&key).unwrap_or_default();
+            (key, details.with(value))
+        });
+        registered.keys = keys.collect();
+        registered.lease = document.lease;
+        registered.saves = document.saves;
+        registered.read_journal(path);
+        Ok(registered)
+    }
+
+    /// What is after the first line that cannot be read was lost with the power.
+    fn read_journal(&mut self, path: &Path) {
+        let text = fs::read(journal(path)).unwrap_or_default();
+        let lines = text.split(|byte| *byte == b'\n');
+        for line in lines.map_while(|line| serde_json::from_slice::<Line>(line).ok()) {
+            match line.value {
+                _ if line.saves != self.saves => {}
+                Some(value) => drop(self.keys.insert(line.key, line.details.with(value))),
+                None => drop(self.keys.remove(&line.key)),
+            }
+        }
+    }
+
+    /// What the last engine had written.
+    pub(super) fn take(&mut self) -> BTreeMap<String, Ours> {
+        std::mem::take(&mut self.keys)
+    }
+
+    /// A list that cannot be kept costs a stale key its time to live at most, so the engine goes on.
+    pub(super) fn save(&mut self, known: &KnownKeys) {
+        let Some(path) = self.path.clone() else { return };
+        if let Err(error) = self.write(&path, known) {
+            tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
+        }
+    }
+
+    /// Notes these keys as they are known now, without all others. The next [`Self::save`] has them, too.
+    pub(super) fn note<'a>(&self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
+        let Some(path) = &self.path else { return };
+        let lines = keys.map(|key| {
+            let ours = known.ours.get(key);
+            Line {
+                saves: self.saves,
+                key: key.to_owned(),
+                value: ours.map(|ours| ours.value.clone()),
+                details: ours.map(Details::of).unwrap_or_default(),
+            }
+        });
+        if let Err(error) = append(&journal(path), lines) {
+            tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
+        }
+    }
+
+    fn write(&mut self, path: &Path, known: &KnownKeys) -> io::Result<()> {
+        let keys = known.ours.iter();
+        let details = keys.clone().map(|(key, ours)| (key.as_str(), Details::of(ours)));
+        let saves = self.saves + 1;
+        let document = Saved {
+            version: VERSION,
+            saves,
+            keys: keys
+                .map(|(key, ours)| (key.as_str(), ours.value.as_str()))
+                .collect(),
+            lease: &self.lease,
+            details: details.collect(),
+        };
+        let next = path.with_extension("next");
+        fs::write(&next, serde_json::to_vec(&document)?)?;
+        fs::rename(&next, path)?;
+        self.saves = saves;
+        match fs::remove_file(journal(path)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_engine_knows_what_was_noted_last() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("registered.json");
+        let ours = |value: &str| Ours {
+            value: value.to_owned(),
+            container: "c".to_owned(),
+            leased: true,
+            ..Ours::default()
+        };
+        let mut known = KnownKeys::default();
+        known.ours.insert("/a".to_owned(), ours("1"));
+        known.ours.insert("/b".to_owned(), ours("1"));
+        let mut registered = RegisteredKeys::open(&path).expect("a list");
+        registered.save(&known);
+        let saved = known.ours.clone();
+        known.ours.insert("/a".to_owned(), ours("2"));
+        known.ours.remove("/b");
+        known.ours.insert("/c".to_owned(), ours("3"));
+        registered.note(&known, ["/a", "/b", "/c"].into_iter());
+        let open = || RegisteredKeys::open(&path).expect("a list").take();
+        assert_eq!(open(), known.ours);
+        // A line that a power cut has torn, and lines of an earlier file.
+        let lines = fs::read(journal(&path)).expect("lines");
+        fs::write(journal(&path), &lines[..lines.len() - 5]).expect("less");
+        assert!(!open().contains_key("/c"));
+        fs::write(journal(&path), &lines).expect("lines");
+        known.ours = saved;
+        registered.save(&known);
+        assert!(!journal(&path).exists());
+        fs::write(journal(&path), &lines).expect("lines");
+        assert_eq!(open(), known.ours);
+    }
+}

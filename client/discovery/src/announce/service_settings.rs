@@ -1,0 +1,308 @@
+//! What a container's variables and labels say about how it is found: `SERVICE_*`, and the names of services that labels give.
+
+use std::collections::BTreeMap;
+
+use berth_wire::registration::Registration;
+
+/// The label with the name of the service.
+const SERVICE_LABEL: &str = "berth.service";
+
+/// The label by which docker-compose names the service.
+const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
+
+/// The label by which docker-compose names the project: a tag, since services of several projects may have one name.
+const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
+
+/// The label of a container that docker-compose made for one command: it does not serve what its service does.
+const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+
+/// The label by which traefik itself takes the rule from containers.
+const TRAEFIK_RULE_LABEL: &str = "traefik.frontend.rule";
+
+/// Settings that have a meaning, and are no attributes.
+const OWN_WORDS: [&str; 4] = ["name", "tags", "ignore", "id"];
+
+/// Longest name of a service in bytes; as in file systems, to which such names are often copied.
+const LONGEST_NAME: usize = 255;
+
+/// What is said about one port of a container.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ServiceSettings<'a> {
+    container: &'a Registration,
+    port: u16,
+}
+
+/// The name of a service that cannot be a part of a key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RefusedName {
+    pub(super) container_id: String,
+    pub(super) name: String,
+    pub(super) reason: &'static str,
+}
+
+impl<'a> ServiceSettings<'a> {
+    pub(super) fn new(container: &'a Registration, port: u16) -> Self {
+        Self { container, port }
+    }
+
+    /// Whether the port is to be found nowhere.
+    pub(super) fn is_ignored(&self) -> bool {
+        let [of_port, of_all] = self.both("IGNORE");
+        [of_port, of_all]
+            .into_iter()
+            .flatten()
+            .any(|value| !value.is_empty())
+    }
+
+    /// The name of the service, if it has one.
+    pub(super) fn name(&self) -> Result<Option<&'a str>, RefusedName> {
+        let [of_port, of_all] = self.both("NAME");
+        let name = of_port.or(of_all).or_else(|| self.label(SERVICE_LABEL));
+        let Some(name) = name.or_else(|| self.compose_service()) else {
+            return Ok(None);
+        };
+        match why_no_segment(name) {
+            None => Ok(Some(name)),
+            Some(reason) => Err(RefusedName {
+                container_id: self.container.container_id.clone(),
+                name: name.chars().take(LONGEST_NAME).collect(),
+                reason,
+            }),
+        }
+    }
+
+    /// The name that registrator gives the service: without one for the port, all ports of a container have names of their own.
+    pub(super) fn registrator_name(&self) -> String {
+        let usable = |name: &&str| why_no_segment(name).is_none();
+        let [of_port, of_all] = self.both("NAME").map(|name| name.filter(usable));
+        if let Some(name) = of_port {
+            return name.to_owned();
+        }
+        let image = self.container.image.rsplit('/').next().unwrap_or_default();
+        let image = image.split(':').next().filter(usable);
+        let name = of_all.or(image).unwrap_or(&self.container.name);
+        if self.container.endpoints.len() > 1 {
+            format!("{name}-{}", self.port)
+        } else {
+            name.to_owned()
+        }
+    }
+
+    /// The rule by which traefik sends requests here, if the container asks for that.
+    pub(super) fn traefik_rule(&self) -> Option<&'a str> {
+        let [of_port, of_all] = self.both("TRAEFIK_RULE");
+        of_port.or(of_all).or_else(|| self.label(TRAEFIK_RULE_LABEL))
+    }
+
+    /// The list `TAGS`: separated by commas, those behind a backslash excepted. The project of a docker-compose service is one more.
+    pub(super) fn tags(&self) -> Vec<String> {
+        let [of_port, of_all] = self.both("TAGS");
+        let mut tags = vec![String::new()];
+        let mut letters = of_port.or(of_all).unwrap_or_default().chars().peekable();
+        while let Some(letter) = letters.next() {
+            let escaped = letter == '\\' && letters.next_if_eq(&',').is_some();
+            if letter == ',' {
+                tags.push(String::new());
+            } else if let Some(tag) = tags.last_mut() {
+                tag.push(if escaped { ',' } else { letter });
+            }
+        }
+        tags.retain(|tag| !tag.is_empty());
+        let project = self.label(COMPOSE_PROJECT_LABEL).filter(|name| !name.is_empty());
+        tags.extend(
+            project
+                .filter(|name| !tags.iter().any(|tag| tag == name))
+                .map(str::to_owned),
+        );
+        tags
+    }
+
+    /// All other settings by their words in small letters; those for the port count before those for all.
+    pub(super) fn attributes(&self) -> BTreeMap<String, &'a str> {
+        let (mut of_all, mut of_port) = (BTreeMap::new(), BTreeMap::new());
+        // The environment comes last, and counts.
+        for (name, value) in self
+            .container
+            .labels
+            .iter()
+            .chain(&self.container.service_variables)
+        {
+            let Some(word) = name.strip_prefix("SERVICE_").map(str::to_lowercase) else {
+                continue;
+            };
+            let with_port = word.split_once('_');
+            let with_port = with_port.and_then(|(port, word)| Some((port.parse::<u16>().ok()?, word)));
+            match with_port {
+                Some((port, word)) if port == self.port => {
+                    of_port.insert(word.to_owned(), value.as_str());
+                }
+                Some(_) => {}
+                None => {
+                    of_all.insert(word, value.as_str());
+                }
+            }
+        }
+        of_all.extend(of_port);
+        of_all.retain(|word, _| !OWN_WORDS.contains(&word.as_str()));
+        of_all
+    }
+
+    /// `SERVICE_<port>_WORD` and `SERVICE_WORD`.
+    fn both(&self, word: &str) -> [Option<&'a str>; 2] {
+        [
+            self.setting(&format!("SERVICE_{}_{word}", self.port)),
+            self.setting(&format!("SERVICE_{word}")),
+        ]
+    }
+
+    /// Of the environment, or else of the labels.
+    fn setting(&self, name: &str) -> Option<&'a str> {
+        let variable = self.container.service_variables.get(name);
+        variable.map(String::as_str).or_else(|| self.label(name))
+    }
+
+    fn label(&self, name: &str) -> Option<&'a str> {
+        self.container.labels.get(name).map(String::as_str)
+    }
+
+    fn compose_service(&self) -> Option<&'a str> {
+        let one_off = self.label(COMPOSE_ONE_OFF_LABEL).unwrap_or_default();
+        self.label(COMPOSE_SERVICE_LABEL)
+            .filter(|_| !one_off.eq_ignore_ascii_case("true"))
+    }
+}
+
+/// Whether a container is found under a name, its own or that of its service, without regard to case.
+pub fn is_of_service(container: &Registration, name: &str) -> bool {
+    let mut ports = container.endpoints.iter().map(|endpoint| endpoint.port);
+    let is_called = |port| {
+        let service = ServiceSettings::new(container, port).name();
+        service.is_ok_and(|service| service.is_some_and(|service| service.eq_ignore_ascii_case(name)))
+    };
+    container.name.eq_ignore_ascii_case(name) || ports.any(is_called)
+}
+
+/// Why a text cannot be one visible part of a key's path; none if it can.
+pub fn why_no_segment(name: &str) -> Option<&'static str> {
+    if name.is_empty() {
+        Some("it is empty")
+    } else if name.len() > LONGEST_NAME {
+        Some("it is longer than 255 bytes")
+    } else if name.contains('/') {
+        Some("it has a slash")
+    } else if name == "." || name == ".." {
+        Some("it stands for another directory")
+    } else if name.starts_with('_') {
+        Some("keys that begin with _ are hidden")
+    } else if name.contains(char::is_control) {
+        Some("it has control characters")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Settings of port 80, from texts such as `NAME=VALUE`.
+    fn name_of(variables: &[&str], labels: &[&str]) -> Result<Option<String>, &'static str> {
+        let container = container(variables, labels);
+        let name = ServiceSettings::new(&container, 80).name();
+        name.map(|name| name.map(str::to_owned))
+            .map_err(|refused| refused.reason)
+    }
+
+    fn container(variables: &[&str], labels: &[&str]) -> Registration {
+        let map = |pairs: &[&str]| -> BTreeMap<String, String> {
+            let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
+            pairs
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect()
+        };
+        Registration {
+            container_id: "0".repeat(64),
+            name: "web".to_owned(),
+            image: "app".to_owned(),
+            service_variables: map(variables),
+            labels: map(labels),
+            endpoints: Vec::new(),
+            ..Registration::default()
+        }
+    }
+
+    #[test]
+    fn the_nearest_name_counts() {
+        let labels = [
+            "com.docker.compose.service=compose",
+            "berth.service=label",
+            "SERVICE_NAME=all-label",
+            "SERVICE_80_NAME=port-label",
+        ];
+        for (variables, labels, wanted) in [
+            (
+                &["SERVICE_80_NAME=port", "SERVICE_NAME=all"][..],
+                &labels[..],
+                "port",
+            ),
+            (&["SERVICE_NAME=all"], &labels, "port-label"),
+            (&["SERVICE_NAME=all"], &labels[..3], "all"),
+            (&["SERVICE_81_NAME=other"], &labels[..3], "all-label"),
+            (&[], &labels[..2], "label"),
+            (&[], &labels[..1], "compose"),
+        ] {
+            assert_eq!(name_of(variables, labels), Ok(Some(wanted.to_owned())));
+        }
+        assert_eq!(name_of(&["SERVICE_TAGS=a"], &["other=b"]), Ok(None));
+        let one_off = ["com.docker.compose.service=web", "com.docker.compose.oneoff=True"];
+        assert_eq!(name_of(&[], &one_off), Ok(None));
+    }
+
+    #[test]
+    fn names_that_would_lead_elsewhere_are_refused() {
+        let long = "x".repeat(256);
+        for name in [
+            "", ".", "..", "a/b", "/", "../x", "_x", "a\nb", "a\0", "\u{85}", &long,
+        ] {
+            assert!(why_no_segment(name).is_some(), "{name:?}");
+            assert!(name_of(&[&format!("SERVICE_NAME={name}")], &["berth.service=other"]).is_err());
+        }
+        for name in ["web", "a.b", "...", "a_b", "Größe 1%2F", &long[1..]] {
+            assert_eq!(why_no_segment(name), None, "{name:?}");
+        }
+    }
+
+    #[test]
+    fn a_project_is_a_tag() {
+        let project = "com.docker.compose.project=shop";
+        for (variables, labels, wanted) in [
+            (&[][..], &[project][..], "shop"),
+            (&["SERVICE_TAGS=a,b"], &[project], "a b shop"),
+            (&["SERVICE_TAGS=shop,a"], &[project], "shop a"),
+            (&[], &["com.docker.compose.project="], ""),
+        ] {
+            let container = container(variables, labels);
+            assert_eq!(ServiceSettings::new(&container, 80).tags().join(" "), wanted);
+        }
+    }
+
+    #[test]
+    fn any_value_keeps_out() {
+        for (variables, wanted) in [
+            (&["SERVICE_IGNORE=false"][..], true),
+            (&["SERVICE_80_IGNORE=1"], true),
+            (&["SERVICE_81_IGNORE=1"], false),
+            (&["SERVICE_IGNORE="], false),
+            (&[], false),
+        ] {
+            for (variables, labels) in [(variables, &[][..]), (&[][..], variables)] {
+                let container = container(variables, labels);
+                assert_eq!(
+                    ServiceSettings::new(&container, 80).is_ignored(),
+                    wanted,
+                    "{variables:?}"
+                );
+            }
+        }
+    }
+}

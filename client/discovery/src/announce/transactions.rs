@@ -1,0 +1,393 @@
+//! Carries writes out by transactions, all that concern a container in one, and keeps the lease that the keys hang on.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
+use berth_wire::clock;
+use berth_wire::transaction::{
+    Condition, DeleteWrite, SetWrite, Transaction, TransactionAnswer, Write as WireWrite,
+};
+
+use super::decide::Batch;
+use super::documents::{Change, changes, with_changes};
+use super::known::{Undo, Write};
+use super::registered_keys::LEASES;
+use super::{Announcer, StoreUnavailable, TRIES, Way};
+use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
+
+/// Writes of one transaction. The store takes 100 conditions and writes; each of these may need one more in a list of changes.
+const MOST_WRITES: usize = 48;
+
+/// Bytes of the keys and values in one transaction, but for one with a single write. The store takes 1.5 MB with all quotes
+/// escaped.
+const MOST_BYTES: usize = 256 << 10;
+
+/// Seconds that a list of changes stays.
+const CHANGES_TTL: u64 = 24 * 60 * 60;
+
+/// Lists of changes that are remembered; beyond that they are read again.
+const MOST_LISTS: usize = 1000;
+
+/// A list of changes as it was seen last; none if there is none.
+type List = Option<(String, u64)>;
+
+/// Lists of changes by their keys.
+pub(super) type Lists = BTreeMap<String, List>;
+
+/// Whether the store has something else than the write expects.
+pub(super) fn is_conflict(error: &SdkError) -> bool {
+    matches!(
+        error.store_code(),
+        Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)
+    )
+}
+
+/// Batches as transactions can hold them: as many as fit together, and a long one in pieces.
+fn groups(batches: Vec<Batch>) -> Vec<Vec<Batch>> {
+    let mut groups: Vec<Vec<Batch>> = Vec::new();
+    let (mut writes, mut bytes) = (MOST_WRITES, 0);
+    for Batch {
+        container,
+        writes: mut rest,
+    } in batches
+    {
+        while !rest.is_empty() {
+            let sizes = rest.iter().scan(0, |sum, write| {
+                *sum += size(write);
+                Some(*sum)
+            });
+            let fitting = sizes
+                .take(MOST_WRITES)
+                .take_while(|sum| *sum <= MOST_BYTES)
+                .count();
+            let tail = rest.split_off(fitting.clamp(1, rest.len()));
+            let piece = std::mem::replace(&mut rest, tail);
+            let length = piece.iter().map(size).sum::<usize>();
+            if writes + piece.len() > MOST_WRITES || bytes + length > MOST_BYTES {
+                groups.push(Vec::new());
+                (writes, bytes) = (0, 0);
+            }
+            writes += piece.len();
+            bytes += length;
+            let batch = Batch {
+                container: container.clone(),
+                writes: piece,
+            };
+            if let Some(group) = groups.last_mut() {
+                group.push(batch);
+            }
+        }
+    }
+    groups
+}
+
+fn size(write: &Write) -> usize {
+    let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+    write.key.len() + length(&write.from) + length(&write.to)
+}
+
+impl Announcer {
+    /// Takes the lease with a new value, over one of its own if that is still there. False when the store knows no transactions, or
+    /// does not let this engine have a lease.
+    pub(super) async fn take_lease(&mut self) -> Result<bool, StoreUnavailable> {
+        // From a member that is behind it would look as if the lease had ended, with all keys of this engine.
+        let newest = GetOptions {
+            quorum: true,
+            ..GetOptions::default()
+        };
+        for _ in 0..TRIES {
+            let there = self.read(&self.registered.lease.key(), newest).await?;
+            let there = there.map(|(value, _)| value);
+            match &there {
+                Some(value) if !self.registered.lease.is_own(value) => {
+                    tracing::warn!(
+                        "another engine has the lease of this one: was its data directory copied? Going on under a new name"
+                    );
+                    self.registered.lease.replaced();
+                    self.known.ours.clear();
+                    continue;
+                }
+                Some(_) => {}
+                None => self.known.lease_ended(),
+            }
+            if let Err(error) = self.registered.lease.change(there.as_deref()) {
+                tracing::warn!(%error, "no random numbers for a lease");
+                return Ok(false);
+            }
+            self.registered.save(&self.known);
+            let write = SetWrite {
+                key: self.registered.lease.key(),
+                value: self.registered.lease.value.clone(),
+                ttl: Some(self.ttl),
+                prev_exist: there.is_none().then_some(false),
+                prev_value: there,
+                ..SetWrite::default()
+            };
+            let transaction = Transaction {
+                conditions: Vec::new(),
+                writes: vec![WireWrite::Set(write)],
+            };
+            match self.store.transaction(&transaction).await {
+                Ok(_) => return Ok(true),
+                Err(error) if error.knows_no_transactions() => return Ok(false),
+                Err(error) if is_conflict(&error) => {}
+                Err(error) => return self.refuse(LEASES, error).map(|()| false),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the store has learned transactions: asked with one that cannot succeed.
+    pub(super) async fn may_transact(&self) -> bool {
+        let key = self.registered.lease.key();
+        let transaction = Transaction {
+            conditions: vec![Condition {
+                key: key.clone(),
+                prev_value: Some("-".to_owned()),
+                ..Condition::default()
+            }],
+            writes: vec![WireWrite::delete(key)],
+        };
+        let answer = self.store.transaction(&transaction).await;
+        answer.is_err_and(|error| is_conflict(&error))
+    }
+
+    /// One small write keeps all keys alive. False when the lease is gone.
+    pub(super) async fn renew_lease(&mut self) -> Result<bool, StoreUnavailable> {
+        let options = SetOptions {
+            ttl: Some(self.ttl),
+            prev_value: Some(self.registered.lease.value.clone()),
+            refresh: true,
+            ..SetOptions::default()
+        };
+        match self.store.set(&self.registered.lease.key(), "", &options).await {
+            Ok(_) => Ok(true),
+            Err(error) if is_conflict(&error) => Ok(false),
+            Err(error) => Err(StoreUnavailable(error)),
+        }
+    }
+
+    /// Gives the lease up. What still hangs on it goes too.
+    pub(super) async fn end_lease(&mut self) -> Result<(), StoreUnavailable> {
+        let options = DeleteOptions {
+            prev_value: Some(self.registered.lease.value.clone()),
+            ..DeleteOptions::default()
+        };
+        match self.store.delete(&self.registered.lease.key(), &options).await {
+            Err(error) if !is_conflict(&error) => Err(StoreUnavailable(error)),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Carries all batches out, as many as fit in one transaction. One that is refused leaves behind what there is to know.
+    pub(super) async fn transact(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
+        for group in groups(batches) {
+            let Some(error) = self.commit(&group).await? else {
+                continue;
+            };
+            if group.len() == 1 {
+                self.learn(&group, error).await?;
+                continue;
+            }
+            for batch in group.chunks(1) {
+                if let Some(error) = self.commit(batch).await? {
+                    self.learn(batch, error).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends one transaction; returns why the store refuses it.
+    async fn commit(&mut self, batches: &[Batch]) -> Result<Option<SdkError>, StoreUnavailable> {
+        if self.way == Way::Transactions && self.until_renewal().is_zero() {
+            // Many transactions, or slow ones, take longer than the lease lives.
+            self.renew().await?;
+        }
+        if self.way != Way::Transactions {
+            return Ok(None);
+        }
+        let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
+        let news = changes(&self.prefix, &writes, &now());
+        let news: Vec<(String, String)> = self.lists(news).await?;
+        let lease = self.registered.lease.key();
+        let transaction = Transaction {
+            conditions: vec![Condition {
+                key: lease.clone(),
+                prev_value: Some(self.registered.lease.value.clone()),
+                ..Condition::default()
+            }],
+            writes: writes
+                .iter()
+                .map(|write| self.wire(write, &lease))
+                .chain(news.iter().map(|(key, list)| self.list_write(key, list)))
+                .collect(),
+        };
+        // Noted before it is sent: after a crash in between the note is harmless, a forgotten key is not.
+        let undo: Vec<Undo> = writes.iter().map(|write| self.known.doubt(write)).collect();
+        let keys = writes.iter().map(|write| write.key.as_str());
+        self.registered.note(&self.known, keys);
+        match self.store.transaction(&transaction).await {
+            Ok(TransactionAnswer { events, .. }) => {
+                let mut indexes = events.iter().map(|event| event.node.modified_index);
+                for write in writes {
+                    self.known.done(write, indexes.next().unwrap_or_default());
+                    self.tell(write);
+                }
+                for ((key, list), index) in news.into_iter().zip(indexes) {
+                    self.lists.insert(key, Some((list, index)));
+                }
+                Ok(None)
+            }
+            Err(error) if error.is_store_refusal() || error.knows_no_transactions() => {
+                for undo in undo.into_iter().rev() {
+                    self.known.undo(undo);
+                }
+                for (key, _) in news {
+                    self.lists.remove(&key);
+                }
+                Ok(Some(error))
+            }
+            Err(error) => {
+                // Carried out after the next look, its keys would be taken for somebody else's, and stay. A new value of the
+                // lease keeps it from that.
+                self.way = Way::Unknown;
+                Err(StoreUnavailable(error))
+            }
+        }
+    }
+
+    fn wire(&self, write: &Write, lease: &str) -> WireWrite {
+        let Some(value) = &write.to else {
+            return WireWrite::Delete(DeleteWrite {
+                key: write.key.clone(),
+                prev_value: write.from.clone(),
+                ..DeleteWrite::default()
+            });
+        };
+        let refresh = write.from.as_ref() == Some(value);
+        let is_left = write.container.is_none();
+        WireWrite::Set(SetWrite {
+            key: write.key.clone(),
+            value: if refresh { String::new() } else { value.clone() },
+            // Whoever it is left to hangs it on a lease of its own.
+            ttl: is_left.then_some(self.ttl),
+            lease: (!is_left).then(|| lease.to_owned()),
+            refresh,
+            prev_exist: write.from.is_none().then_some(false),
+            prev_value: write.from.clone(),
+            ..SetWrite::default()
+        })
+    }
+
+    /// The lists with these changes in them. Those that the store refuses are left out.
+    async fn lists(
+        &mut self,
+        news: BTreeMap<String, Vec<Change>>,
+    ) -> Result<Vec<(String, String)>, StoreUnavailable> {
+        if self.lists.len() > MOST_LISTS {
+            self.lists.clear();
+        }
+        let mut lists = Vec::new();
+        for (key, changes) in news {
+            if self.known.refused.contains(&key) {
+                continue;
+            }
+            if !self.lists.contains_key(&key) {
+                let list = self.read(&key, GetOptions::default()).await?;
+                self.lists.insert(key.clone(), list);
+            }
+            let known = self.lists.get(&key).and_then(Option::as_ref);
+            let list = with_changes(known.map(|(list, _)| list.as_str()), &changes);
+            lists.push((key, list));
+        }
+        Ok(lists)
+    }
+
+    fn list_write(&self, key: &str, list: &str) -> WireWrite {
+        let known = self.lists.get(key).and_then(Option::as_ref);
+        WireWrite::Set(SetWrite {
+            key: key.to_owned(),
+            value: list.to_owned(),
+            ttl: Some(CHANGES_TTL),
+            prev_exist: known.is_none().then_some(false),
+            prev_index: known.map(|(_, index)| *index),
+            ..SetWrite::default()
+        })
+    }
+
+    /// Finds out what a refusal is about, so that the next decision can do without.
+    async fn learn(&mut self, batches: &[Batch], error: SdkError) -> Result<(), StoreUnavailable> {
+        if error.knows_no_transactions() {
+            self.way = Way::Unknown;
+            return Ok(());
+        }
+        let SdkError::Store { cause, .. } = &error else {
+            return Err(StoreUnavailable(error));
+        };
+        let names = |key: &str| {
+            let rest = cause.strip_prefix(key);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(": "))
+        };
+        if names(&self.registered.lease.key()) {
+            self.way = Way::Unknown;
+            return Ok(());
+        }
+        let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
+        let lists = changes(&self.prefix, &writes, "").into_keys();
+        if let Some(list) = lists.into_iter().find(|list| names(list)) {
+            if !is_conflict(&error) {
+                return self.refuse(&list, error);
+            }
+            // Somebody was faster, and the list is read again; or it is a directory.
+            let is_there = error.store_code() == Some(KEY_EXISTS);
+            if is_there && self.read(&list, GetOptions::default()).await?.is_none() {
+                self.known.refused.insert(list);
+            }
+            return Ok(());
+        }
+        let named = writes.iter().map(|write| &write.key).filter(|key| names(key));
+        match named.max_by_key(|key| key.len()) {
+            Some(key) if is_conflict(&error) => self.look_for(key).await,
+            Some(key) => self.refuse(key, error),
+            None if writes.len() == 1 => self.refuse(&writes[0].key, error),
+            None => self.commit_apart(batches).await,
+        }
+    }
+
+    /// What the store refuses without saying which key it means is tried key by key, so that only that one is missing.
+    async fn commit_apart(&mut self, batches: &[Batch]) -> Result<(), StoreUnavailable> {
+        for batch in batches {
+            for write in &batch.writes {
+                let alone = Batch {
+                    container: batch.container.clone(),
+                    writes: vec![write.clone()],
+                };
+                if let Some(error) = self.commit(&[alone]).await? {
+                    self.refuse(&write.key, error)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The value of a key with its index.
+    async fn read(&self, key: &str, options: GetOptions) -> Result<List, StoreUnavailable> {
+        match self.store.get(key, options).await {
+            Ok(found) => {
+                let node = found.event.node;
+                Ok(node.value.map(|value| (value, node.modified_index)))
+            }
+            // There is none; or it may not be read, and writing it will be refused too.
+            Err(error) if error.is_store_refusal() => Ok(None),
+            Err(error) => Err(StoreUnavailable(error)),
+        }
+    }
+}
+
+/// The present time in RFC 3339.
+fn now() -> String {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    clock::render(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,10 @@
+//! How services stand in the store: keys and documents of containers are announced here, followed, and read.
+#![forbid(unsafe_code)]
+
+pub mod announce;
+pub mod error_codes;
+pub mod follow;
+pub mod layout;
+pub mod places;
+pub mod reach;
+pub mod services;

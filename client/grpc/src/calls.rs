@@ -1,0 +1,337 @@
+//! Calls and answers.
+
+use std::convert::Infallible;
+use std::fmt;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use http::{HeaderMap, HeaderValue, Response, header};
+use http_body::{Body, Frame};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, StreamBody};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
+use prost::Message;
+use tokio::sync::mpsc;
+
+use crate::errors::{Any, RpcStatus};
+
+/// The longest message that is taken, in bytes: a Dockerfile may have 4 MiB, pieces of files are much shorter.
+const MAX_MESSAGE: usize = 16 << 20;
+
+/// Whether it is compressed, and the length.
+const PREFIX: usize = 5;
+
+/// What may not stand in a header.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+
+const STATUS: &str = "grpc-status";
+const MESSAGE: &str = "grpc-message";
+const DETAILS: &str = "grpc-status-details-bin";
+
+/// The body of everything that goes out.
+pub type OutBody = UnsyncBoxBody<Bytes, Infallible>;
+
+/// gRPC's numbers for the ways a call can fail, as far as they are used here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(i32)]
+pub enum Code {
+    /// The client has ended the call.
+    Cancelled = 1,
+    /// Nothing more is known.
+    Unknown = 2,
+    /// The request cannot be right.
+    InvalidArgument = 3,
+    /// It took too long.
+    DeadlineExceeded = 4,
+    /// There is no such thing.
+    NotFound = 5,
+    /// A limit is reached.
+    ResourceExhausted = 8,
+    /// Something else has to happen first.
+    FailedPrecondition = 9,
+    /// The server does not know that.
+    Unimplemented = 12,
+    /// The other side does not answer; a later try may work.
+    Unavailable = 14,
+}
+
+/// Why a call has failed.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Status(RpcStatus);
+
+impl Status {
+    /// With a message for people.
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self(RpcStatus {
+            code: code as i32,
+            message: message.into(),
+            details: Vec::new(),
+        })
+    }
+
+    /// With something that clients know how to show.
+    #[must_use]
+    pub fn with(mut self, detail: Any) -> Self {
+        self.0.details.push(detail);
+        self
+    }
+
+    /// Whether it has this number.
+    #[must_use]
+    pub fn is(&self, code: Code) -> bool {
+        self.0.code == code as i32
+    }
+
+    /// In words.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.0.message
+    }
+
+    /// That of an answer's end; none when all went well.
+    fn of(headers: &HeaderMap) -> Result<(), Self> {
+        let code = headers
+            .get(STATUS)
+            .and_then(|code| code.to_str().ok()?.parse().ok());
+        let message = headers
+            .get(MESSAGE)
+            .map(HeaderValue::as_bytes)
+            .unwrap_or_default();
+        match code {
+            Some(0) => Ok(()),
+            Some(code) => Err(Self(RpcStatus {
+                code,
+                message: percent_decode(message).decode_utf8_lossy().into_owned(),
+                details: Vec::new(),
+            })),
+            None => Err(Self::new(
+                Code::Unavailable,
+                "the client ended an answer without a status",
+            )),
+        }
+    }
+
+    fn write(&self, headers: &mut HeaderMap) {
+        headers.insert(STATUS, HeaderValue::from(self.0.code));
+        let message = utf8_percent_encode(&self.0.message, ESCAPED).to_string();
+        if let Ok(message) = HeaderValue::try_from(message) {
+            headers.insert(MESSAGE, message);
+        }
+        if !self.0.details.is_empty()
+            && let Ok(details) = HeaderValue::try_from(BASE64_STANDARD_NO_PAD.encode(self.0.encode_to_vec()))
+        {
+            headers.insert(DETAILS, details);
+        }
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0.message)
+    }
+}
+
+impl From<RpcStatus> for Status {
+    fn from(status: RpcStatus) -> Self {
+        Self(status)
+    }
+}
+
+/// A message with its length in front.
+pub fn framed(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut bytes = BytesMut::with_capacity(PREFIX + length);
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    // The buffer grows as it has to.
+    let _ = message.encode(&mut bytes);
+    bytes.freeze()
+}
+
+/// Reads messages from a body.
+#[derive(Debug)]
+pub struct Messages<B> {
+    body: B,
+    rest: BytesMut,
+    trailers: Option<HeaderMap>,
+}
+
+impl<B> Messages<B>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: fmt::Display,
+{
+    /// Those of a body.
+    pub fn new(body: B) -> Self {
+        Self {
+            body,
+            rest: BytesMut::new(),
+            trailers: None,
+        }
+    }
+
+    /// The next one; none at the end of the body.
+    ///
+    /// # Errors
+    /// When it cannot be read, or the connection fails.
+    pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+        loop {
+            if let Some(message) = self.take()? {
+                let message = M::decode(message);
+                return Ok(Some(message.map_err(|error| {
+                    Status::new(
+                        Code::InvalidArgument,
+                        format!("a message cannot be read: {error}"),
+                    )
+                })?));
+            }
+            let Some(frame) = self.body.frame().await else {
+                return Ok(None);
+            };
+            let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
+            match frame.into_data() {
+                Ok(data) => self.rest.extend_from_slice(&data),
+                Err(frame) => self.trailers = frame.into_trailers().ok(),
+            }
+        }
+    }
+
+    /// What an answer ended with, once it has.
+    ///
+    /// # Errors
+    /// When that was a failure.
+    pub fn end(&self) -> Result<(), Status> {
+        Status::of(self.trailers.as_ref().unwrap_or(&HeaderMap::new()))
+    }
+
+    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some((&compressed, length)) = self.rest.get(..PREFIX).and_then(<[u8]>::split_first) else {
+            return Ok(None);
+        };
+        let length = length
+            .iter()
+            .fold(0, |length, byte| (length << 8) | usize::from(*byte));
+        if compressed != 0 {
+            return Err(Status::new(
+                Code::Unimplemented,
+                "compressed messages are not supported",
+            ));
+        }
+        if length > MAX_MESSAGE {
+            return Err(Status::new(
+                Code::ResourceExhausted,
+                format!("a message of {length} bytes: the limit is {MAX_MESSAGE}"),
+            ));
+        }
+        if self.rest.len() < PREFIX + length {
+            return Ok(None);
+        }
+        self.rest.advance(PREFIX);
+        Ok(Some(self.rest.split_to(length).freeze()))
+    }
+}
+
+/// The head of an answer tells how it ended when there is nothing else.
+///
+/// # Errors
+/// When that was a failure.
+pub fn ended(headers: &HeaderMap) -> Result<(), Status> {
+    if headers.contains_key(STATUS) {
+        Status::of(headers)
+    } else {
+        Ok(())
+    }
+}
+
+/// An answer of pieces that come one after the other, and how it ends.
+fn answer(pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<OutBody> {
+    let frames = stream::unfold(Some(Box::pin(pieces)), |pieces| async move {
+        let mut pieces = pieces?;
+        let mut trailers = HeaderMap::new();
+        match pieces.next().await {
+            Some(Ok(piece)) => return Some((Ok(Frame::data(piece)), Some(pieces))),
+            Some(Err(status)) => status.write(&mut trailers),
+            None => drop(trailers.insert(STATUS, HeaderValue::from_static("0"))),
+        }
+        Some((Ok(Frame::trailers(trailers)), None))
+    });
+    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
+    let kind = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+/// An answer of one message, or a failure.
+pub fn one<M: Message>(result: Result<M, Status>) -> Response<OutBody> {
+    answer(stream::iter([result.map(|message| framed(&message))]))
+}
+
+/// An answer of many messages.
+pub fn many<M: Message + 'static>(messages: mpsc::Receiver<M>) -> Response<OutBody> {
+    answer(stream::unfold(messages, |mut messages| async move {
+        let message = messages.recv().await?;
+        Some((Ok(framed(&message)), messages))
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Full;
+
+    use super::*;
+
+    #[derive(Clone, PartialEq, Message)]
+    struct StatusRequest {
+        #[prost(string, tag = "1")]
+        reference: String,
+    }
+
+    /// What arrives of some bytes, which come one by one.
+    async fn read(bytes: &[u8]) -> Vec<Result<String, Status>> {
+        let frames = bytes.iter().map(|byte| Ok(Frame::data(Bytes::from(vec![*byte]))));
+        let frames: Vec<Result<_, Infallible>> = frames.collect();
+        let mut messages = Messages::new(StreamBody::new(stream::iter(frames)));
+        let mut found = Vec::new();
+        while let Some(message) = messages.next::<StatusRequest>().await.transpose() {
+            let is_end = message.is_err();
+            found.push(message.map(|message| message.reference));
+            if is_end {
+                break;
+            }
+        }
+        found
+    }
+
+    #[tokio::test]
+    async fn messages_in_pieces() {
+        let message = |reference: &str| StatusRequest {
+            reference: reference.to_owned(),
+        };
+        let bytes = [framed(&message("first")), framed(&message(""))].concat();
+        let found = read(&bytes).await;
+        assert_eq!(found, [Ok("first".to_owned()), Ok(String::new())]);
+        for (bytes, words) in [
+            (&[0, 0x7f, 0, 0, 0][..], "the limit is"),
+            (&[1, 0, 0, 0, 0], "compressed"),
+            (&[0, 0, 0, 0, 1, 0xff], "cannot be read"),
+        ] {
+            let error = read(bytes).await.pop().unwrap().unwrap_err();
+            assert!(error.message().contains(words), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failure_is_at_the_end_of_an_answer() {
+        let failure = Status::new(Code::NotFound, "no 100 % of it\nhere");
+        let answer = one::<StatusRequest>(Err(failure.clone()));
+        let mut messages = Messages::new(answer.into_body());
+        assert_eq!(messages.next::<StatusRequest>().await, Ok(None));
+        assert_eq!(messages.end(), Err(failure));
+        assert!(ended(&HeaderMap::new()).is_ok());
+        let mut cut = Messages::new(Full::new(Bytes::new()));
+        assert_eq!(cut.next::<StatusRequest>().await, Ok(None));
+        assert!(cut.end().unwrap_err().is(Code::Unavailable));
+    }
+}

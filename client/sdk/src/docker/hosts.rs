@@ -1,0 +1,90 @@
+//! Hosts that belong together, at the socket of one of them.
+
+use berth_wire::cluster::{HostRow, JoinRequest};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{API, EngineClient, escape, refuse, to_json};
+use crate::error::SdkError;
+use crate::etcd::Query;
+use crate::transport::Call;
+
+impl EngineClient {
+    /// Makes a cluster of which the host is the first; its id.
+    ///
+    /// # Errors
+    /// As every request; 503 when it belongs to one already.
+    pub async fn up(&self, listen: &str, advertise: &str) -> Result<String, SdkError> {
+        let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise });
+        let call = Call::new(Method::POST, format!("{API}/swarm/init"));
+        self.ask(call.body("application/json", body.to_string())).await
+    }
+
+    /// What lets other hosts join.
+    ///
+    /// # Errors
+    /// As every request; 503 without a cluster.
+    pub async fn join_token(&self) -> Result<String, SdkError> {
+        let swarm: Value = self.get("/swarm", &Query::new()).await?;
+        Ok(swarm["JoinTokens"]["Worker"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned())
+    }
+
+    /// Has the present token let nobody in any more.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn withdraw_join_token(&self) -> Result<(), SdkError> {
+        let path = format!("{API}/swarm/update?version=1&rotateWorkerToken=true");
+        let call = Call::new(Method::POST, path).body("application/json", "{}");
+        let answer = self.transport.send(call).await?;
+        refuse(&self.transport, &answer)
+    }
+
+    /// Has the host join a cluster.
+    ///
+    /// # Errors
+    /// As every request; the text says what speaks against it.
+    pub async fn join(&self, request: &JoinRequest) -> Result<(), SdkError> {
+        let call = Call::new(Method::POST, format!("{API}/swarm/join"));
+        let answer = self
+            .transport
+            .send(call.body("application/json", to_json(request)?))
+            .await?;
+        refuse(&self.transport, &answer)
+    }
+
+    /// Has the host leave its cluster.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn leave(&self) -> Result<(), SdkError> {
+        let answer = self
+            .transport
+            .send(Call::new(Method::POST, format!("{API}/swarm/leave")))
+            .await?;
+        refuse(&self.transport, &answer)
+    }
+
+    /// All hosts of the cluster; none without one.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn hosts(&self) -> Result<Vec<HostRow>, SdkError> {
+        self.get("/berth/hosts", &Query::new()).await
+    }
+
+    /// Removes a host that does not come back.
+    ///
+    /// # Errors
+    /// As every request; with `force` also one that is there.
+    pub async fn remove_host(&self, host: &str, force: bool) -> Result<(), SdkError> {
+        let mut query = Query::new();
+        query.flag("force", force);
+        let path = query.onto(&format!("{API}/nodes/{}", escape(host)));
+        let answer = self.transport.send(Call::new(Method::DELETE, path)).await?;
+        refuse(&self.transport, &answer)
+    }
+}

@@ -1,0 +1,177 @@
+//! Spellings of times. They are nanoseconds since 1970 in an `i64`, good until 2262.
+
+use time::OffsetDateTime;
+
+use crate::duration::nanoseconds;
+
+/// Docker's spelling of "never".
+pub const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// As the name says.
+pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
+
+/// RFC 3339 without trailing zeros of the fraction; 0 is "never".
+#[must_use]
+pub fn render(nanos: i64) -> String {
+    if nanos == 0 {
+        return NEVER.to_owned();
+    }
+    let fixed = render_fixed(nanos);
+    let digits = fixed
+        .trim_end_matches('Z')
+        .trim_end_matches('0')
+        .trim_end_matches('.');
+    format!("{digits}Z")
+}
+
+/// RFC 3339 with nine digits of fraction, as logs show it.
+#[must_use]
+pub fn render_fixed(nanos: i64) -> String {
+    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)) else {
+        return NEVER.to_owned();
+    };
+    format!(
+        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:09}Z",
+        time.year(),
+        u8::from(time.month()),
+        time.day(),
+        time.hour(),
+        time.minute(),
+        time.second(),
+        time.nanosecond()
+    )
+}
+
+/// RFC 3339 in whole seconds or with six digits of fraction, as RFC 5424 has it.
+#[must_use]
+pub fn render_zulu(nanos: i64, micro: bool) -> String {
+    let fixed = render_fixed(nanos);
+    let length = if micro { 26 } else { 19 };
+    format!("{}Z", fixed.get(..length).unwrap_or(&fixed))
+}
+
+/// As programs write it for syslog: `Jan  2 15:04:05`, in UTC.
+#[must_use]
+pub fn render_stamp(nanos: i64) -> String {
+    let time =
+        OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let month = time.month().to_string();
+    let month = month.get(..3).unwrap_or_default();
+    let (hour, minute, second) = time.to_hms();
+    format!("{month} {:>2} {hour:02}:{minute:02}:{second:02}", time.day())
+}
+
+/// Reads RFC 3339, as log files have it.
+#[must_use]
+pub fn parse_rfc3339(text: &str) -> Option<i64> {
+    let time = OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
+    i64::try_from(time.unix_timestamp_nanos()).ok()
+}
+
+/// Reads `since` and `until`: `SECONDS`, `SECONDS.NANOS` or RFC 3339.
+#[must_use]
+pub fn parse_moment(text: &str) -> Option<i64> {
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let Ok(seconds) = seconds.parse::<i64>() else {
+        return parse_rfc3339(text);
+    };
+    let nanos = fraction_nanos(fraction)?;
+    let whole = seconds.checked_mul(NANOS_PER_SECOND)?;
+    if text.starts_with('-') {
+        whole.checked_sub(nanos)
+    } else {
+        whole.checked_add(nanos)
+    }
+}
+
+/// Reads what people say about the past: a span before `now` such as `24h` or `1h30m`, a moment, or a date without its last
+/// parts, which is in UTC unless it has a zone.
+#[must_use]
+pub fn parse_since(text: &str, now: i64) -> Option<i64> {
+    // 0 is a moment, not now.
+    if text != "0"
+        && let Some(span) = nanoseconds(text)
+    {
+        return now.checked_sub(span);
+    }
+    parse_moment(text).or_else(|| parse_date(text))
+}
+
+/// `2026-11-25`, `2026-11-25T10:30`, `2026-11-25T10:30+01:00`.
+fn parse_date(text: &str) -> Option<i64> {
+    let (day, time) = text.split_once('T').unwrap_or((text, ""));
+    let (clock, zone) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));
+    let missing = match clock.len() {
+        0 => "00:00:00",
+        2 => ":00:00",
+        5 => ":00",
+        _ => "",
+    };
+    let zone = if zone.is_empty() { "Z" } else { zone };
+    parse_rfc3339(&format!("{day}T{clock}{missing}{zone}"))
+}
+
+fn fraction_nanos(fraction: &str) -> Option<i64> {
+    if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    format!("{fraction:0<9}").parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings() {
+        assert_eq!(render(0), NEVER);
+        assert_eq!(render(1_795_469_618_548_854_670), "2026-11-23T21:33:38.54885467Z");
+        assert_eq!(render(1_795_469_618_000_000_000), "2026-11-23T21:33:38Z");
+        assert_eq!(render(1_795_469_620_000_000_000), "2026-11-23T21:33:40Z");
+        assert_eq!(
+            render_fixed(1_795_469_618_500_000_000),
+            "2026-11-23T21:33:38.500000000Z"
+        );
+    }
+
+    #[test]
+    fn spans_and_days() {
+        let now = 1_795_469_618_000_000_000;
+        assert_eq!(parse_since("1h30m", now), Some(now - 5400 * NANOS_PER_SECOND));
+        assert_eq!(parse_since("500ms", now), Some(now - 500_000_000));
+        assert_eq!(parse_since("12", now), Some(12 * NANOS_PER_SECOND));
+        let day = parse_rfc3339("2026-11-23T00:00:00Z");
+        assert_eq!(parse_since("2026-11-23", now), day);
+        assert_eq!(parse_since("2026-11-23T00:00", now), day);
+        assert_eq!(parse_since("2026-11-23T00:00:00", now), day);
+        assert_eq!(parse_since("2026-11-23T01+01:00", now), day);
+        assert_eq!(parse_since("2026-11-23T00:00z", now), day);
+        assert_eq!(parse_since("0", now), Some(0));
+        for nonsense in [
+            "",
+            "h",
+            "1x",
+            "1h2",
+            "99999999999999999999h",
+            "é",
+            "1é",
+            "yesterday",
+        ] {
+            assert_eq!(parse_since(nonsense, now), None, "{nonsense}");
+        }
+    }
+
+    #[test]
+    fn moments() {
+        assert_eq!(parse_moment("12"), Some(12 * NANOS_PER_SECOND));
+        assert_eq!(parse_moment("12.5"), Some(12 * NANOS_PER_SECOND + 500_000_000));
+        assert_eq!(parse_moment("12.000000001"), Some(12 * NANOS_PER_SECOND + 1));
+        assert_eq!(
+            parse_moment("2026-11-23T21:33:38.5Z"),
+            Some(1_795_469_618_500_000_000)
+        );
+        assert_eq!(parse_moment("soon"), None);
+        assert_eq!(parse_moment("1.0000000001"), None);
+        assert_eq!(parse_moment("99999999999999999999"), None);
+    }
+}

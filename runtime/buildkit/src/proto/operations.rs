@@ -1,0 +1,93 @@
+//! `pb`: graphs of operations. Clients give the result of one build to another one as such a graph; here it says which image that
+//! is, and no other graph is understood.
+
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use super::Empty;
+use super::control::Definition;
+
+/// What begins the name of an image that was built here.
+const IMAGE: &str = "berth-image://";
+
+/// `pb.Op`: takes from other operations, or from a source.
+#[derive(Clone, PartialEq, Message)]
+struct Operation {
+    #[prost(message, repeated, tag = "1")]
+    inputs: Vec<Input>,
+    #[prost(message, optional, tag = "3")]
+    source: Option<Source>,
+}
+
+/// `pb.Input`: an operation by its digest.
+#[derive(Clone, PartialEq, Message)]
+struct Input {
+    #[prost(string, tag = "1")]
+    digest: String,
+}
+
+/// `pb.SourceOp`.
+#[derive(Clone, PartialEq, Message)]
+struct Source {
+    #[prost(string, tag = "1")]
+    name: String,
+}
+
+impl Definition {
+    /// Stands for an image by its id.
+    pub(crate) fn of_image(id: &str) -> Self {
+        let source = Operation {
+            source: Some(Source {
+                name: format!("{IMAGE}{id}"),
+            }),
+            ..Operation::default()
+        };
+        let source = source.encode_to_vec();
+        let digest = Sha256::digest(&source);
+        let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digest = format!("sha256:{digest}");
+        // The last one only says which one counts.
+        let last = Operation {
+            inputs: vec![Input {
+                digest: digest.clone(),
+            }],
+            ..Operation::default()
+        };
+        Self {
+            operations: vec![source, last.encode_to_vec()],
+            details: [(digest, Empty {})].into(),
+        }
+    }
+
+    /// The image that it stands for.
+    pub(crate) fn image(&self) -> Option<String> {
+        let [source, _] = self.operations.as_slice() else {
+            return None;
+        };
+        let name = Operation::decode(source.as_slice()).ok()?.source?.name;
+        name.strip_prefix(IMAGE).map(ToOwned::to_owned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_known_again() {
+        let definition = Definition::of_image("sha256:abc");
+        assert_eq!(definition.image().as_deref(), Some("sha256:abc"));
+        assert_eq!(Definition::default().image(), None);
+        let other = Operation {
+            source: Some(Source {
+                name: "docker-image://alpine".to_owned(),
+            }),
+            ..Operation::default()
+        };
+        let other = Definition {
+            operations: vec![other.encode_to_vec(), Vec::new()],
+            ..Definition::default()
+        };
+        assert_eq!(other.image(), None);
+    }
+}

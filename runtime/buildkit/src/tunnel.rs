@@ -1,0 +1,50 @@
+//! A session inside of a call: what the client would write to a connection of its own comes in messages. Newer clients have
+//! sessions that way which serve several builds.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use hyper::body::Incoming;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
+use tokio::sync::mpsc;
+
+use crate::Shared;
+use crate::proto::session::Piece;
+use berth_grpc::Messages;
+
+/// Bytes that may be on their way in each direction.
+const BUFFER: usize = 64 << 10;
+
+/// Answers the client in the session with this id until either side ends it.
+pub(crate) fn open(
+    shared: Arc<Shared>,
+    id: String,
+    mut messages: Messages<Incoming>,
+) -> mpsc::Receiver<Piece> {
+    let (sender, pieces) = mpsc::channel(1);
+    let (ours, theirs) = duplex(BUFFER);
+    let (mut from, mut to) = split(ours);
+    let hearing = async move {
+        while let Ok(Some(Piece { data })) = messages.next().await {
+            if to.write_all(&data).await.is_err() {
+                break;
+            }
+        }
+        // The session ends by that.
+        let _ = to.shutdown().await;
+    };
+    let saying = async move {
+        loop {
+            let mut data = BytesMut::with_capacity(BUFFER);
+            let is_end = from.read_buf(&mut data).await.map_or(true, |count| count == 0);
+            let data = data.freeze();
+            if is_end || sender.send(Piece { data }).await.is_err() {
+                break;
+            }
+        }
+    };
+    tokio::spawn(async move {
+        tokio::join!(shared.sessions.keep(id, theirs), hearing, saying);
+    });
+    pieces
+}

@@ -1,0 +1,266 @@
+//! The cluster of this process: forming one, joining, leaving, and everything that runs as long as the host belongs to it.
+//!
+//! ```text
+//!   no cluster ──► up ──────────────► member ──► leave ──► no cluster
+//!        └───────► join ──► gateway ──►┘ ▲
+//!                              └─────────┘  when the cluster wants one more member (see `roles`)
+//! ```
+//!
+//! One change happens at a time. What makes a host belong to the cluster, its document on the disk, is written last and removed first:
+//! a process that is killed in between finds itself on one of the two sides, and the same command can be given again.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use berth_sdk::{EngineClient, EtcdClient};
+use berth_wire::cluster::{HOSTS_KEY, HostDocument, HostRow};
+use http::{HeaderName, HeaderValue};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::agent::{hold_lease, tell_status};
+use crate::door::Door;
+use crate::entrance::Entrance;
+use crate::own_host::{Folder, OwnHost};
+use crate::refusal::Refusal;
+use crate::relay::Relay;
+use crate::roles::StoreHalf;
+use crate::state::{View, follow};
+use crate::ways::Ways;
+
+mod change;
+mod member;
+mod place;
+mod upkeep;
+
+pub use member::role_of;
+
+/// What a cluster has to know of this process.
+#[derive(Debug, Clone)]
+pub struct ClusterSettings {
+    /// Where the process keeps its data; the cluster has a folder in it.
+    pub data_dir: PathBuf,
+    /// The engine's own socket.
+    pub engine: PathBuf,
+    /// Berth's version.
+    pub version: String,
+    /// The name of this machine.
+    pub host_name: String,
+    /// The directory in the store where containers are registered.
+    pub services: String,
+}
+
+/// What the tasks of a host share that belongs to a cluster.
+#[derive(Debug)]
+pub(crate) struct Active {
+    pub(crate) id: String,
+    pub(crate) key: String,
+    pub(crate) folder: Folder,
+    pub(crate) ways: Arc<Ways>,
+    /// A client with the hosts' key.
+    pub(crate) store: EtcdClient,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    own: Mutex<OwnHost>,
+    version: String,
+}
+
+impl Active {
+    pub(crate) fn own(&self) -> OwnHost {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.own().name
+    }
+
+    /// Changes the document on the disk, and what is known here.
+    fn change_own(&self, change: impl FnOnce(&mut OwnHost)) -> Result<OwnHost, Refusal> {
+        let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = own.clone();
+        change(&mut changed);
+        if changed != *own {
+            self.folder.set_host(&changed)?;
+            own.clone_from(&changed);
+        }
+        Ok(changed)
+    }
+
+    /// What the others are to know.
+    fn document(&self) -> HostDocument {
+        let own = self.own();
+        HostDocument {
+            is_member: own.is_member,
+            since: own.since,
+            ..crate::join::describe(own.id, &own.name, &self.version, own.address, own.port)
+        }
+    }
+}
+
+/// Everything that ends when the host leaves.
+#[derive(Debug)]
+struct Running {
+    active: Arc<Active>,
+    _tasks: JoinSet<()>,
+    /// Those that tell the others of this host.
+    agents: JoinSet<()>,
+    relay: Option<Relay>,
+    /// Where the store of this host serves clients, if it is a member.
+    store_at: watch::Sender<Option<SocketAddr>>,
+    /// `HOST:PORT` of hosts with a member, for the relay.
+    members: watch::Sender<Vec<String>>,
+}
+
+/// The cluster of this process, if there is one.
+#[derive(Debug)]
+pub struct Cluster {
+    settings: ClusterSettings,
+    folder: Folder,
+    half: Arc<dyn StoreHalf>,
+    /// A client of the store at this host's own address, whoever serves it.
+    store: EtcdClient,
+    /// One change at a time.
+    changing: tokio::sync::Mutex<()>,
+    running: Mutex<Option<Running>>,
+    /// See [`crate::MemberSettings::odd_voters`].
+    odd_voters: Arc<AtomicBool>,
+    this: Weak<Cluster>,
+}
+
+impl Cluster {
+    /// A process without a cluster, as yet. `store` is a client of its own addresses.
+    #[must_use]
+    pub fn new(
+        settings: ClusterSettings,
+        half: Arc<dyn StoreHalf>,
+        store: EtcdClient,
+        odd_voters: Arc<AtomicBool>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            folder: Folder::of(&settings.data_dir),
+            settings,
+            half,
+            store,
+            changing: tokio::sync::Mutex::default(),
+            running: Mutex::default(),
+            odd_voters,
+            this: this.clone(),
+        })
+    }
+
+    /// Ends everything of this process that belongs to the cluster; the host stays one.
+    pub fn stop(&self) {
+        *self.running() = None;
+    }
+
+    /// Goes on as the host that this one was. Its store has its role already.
+    ///
+    /// # Errors
+    /// When a port is taken or a file is missing.
+    pub async fn resume(&self, own: OwnHost) -> Result<(), Refusal> {
+        let _changing = self.changing.lock().await;
+        let listener = listen(&own).await?;
+        self.begin(own, listener).await
+    }
+
+    fn running(&self) -> MutexGuard<'_, Option<Running>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn engine(&self) -> PathBuf {
+        self.settings.engine.clone()
+    }
+
+    pub(crate) fn active(&self) -> Option<Arc<Active>> {
+        self.running().as_ref().map(|running| Arc::clone(&running.active))
+    }
+
+    /// The host's id; none without a cluster.
+    #[must_use]
+    pub fn host_id(&self) -> Option<String> {
+        self.active().map(|active| active.id.clone())
+    }
+
+    /// All hosts, in the order of their names.
+    #[must_use]
+    pub fn rows(&self) -> Vec<HostRow> {
+        self.active()
+            .map(|active| active.view.borrow().rows(&active.id))
+            .unwrap_or_default()
+    }
+
+    /// Starts everything of a host that belongs to a cluster.
+    async fn begin(&self, own: OwnHost, listener: TcpListener) -> Result<(), Refusal> {
+        let ways = Arc::new(Ways::open(self.folder.clone())?);
+        let key = HeaderValue::from_str(&own.key)
+            .map_err(|error| Refusal::failed("reading the host's key", &error))?;
+        let store = self
+            .store
+            .clone()
+            .with_header(HeaderName::from_static(HOSTS_KEY), key);
+        let (views, view) = watch::channel(Arc::default());
+        let addresses = self.half.addresses();
+        let (members, known) = watch::channel(own.entrances.clone());
+        let relay = if own.is_member {
+            None
+        } else {
+            Some(Relay::start(&addresses, Arc::clone(&ways), known).await?)
+        };
+        let store_at = watch::Sender::new(addresses.first().copied().filter(|_| own.is_member));
+        let active = Arc::new(Active {
+            id: own.id.clone(),
+            key: own.key.clone(),
+            folder: self.folder.clone(),
+            ways,
+            store: store.clone(),
+            view,
+            version: self.settings.version.clone(),
+            own: Mutex::new(own),
+        });
+        let entrance = Arc::new(Entrance {
+            host: Arc::clone(&active),
+            engine: self.settings.engine.clone(),
+            store: store_at.subscribe(),
+        });
+        let door = Arc::new(Door::new(Arc::clone(&active), self.settings.engine.clone()));
+        let socket = self.half.open_door().await?;
+        let (mut tasks, mut agents) = (JoinSet::new(), JoinSet::new());
+        tasks.spawn(follow(store.clone(), views));
+        tasks.spawn(entrance.serve(listener));
+        tasks.spawn(door.serve(socket));
+        agents.spawn(hold_lease(store.clone(), active.id.clone(), random_word()?));
+        let engine = EngineClient::unix(&self.settings.engine);
+        agents.spawn(tell_status(store, engine, active.id.clone()));
+        agents.spawn(upkeep::run(self.this.clone(), Arc::clone(&active)));
+        *self.running() = Some(Running {
+            active,
+            _tasks: tasks,
+            agents,
+            relay,
+            store_at,
+            members,
+        });
+        Ok(())
+    }
+}
+
+/// Opens the port for other hosts.
+async fn listen(own: &OwnHost) -> Result<TcpListener, Refusal> {
+    let address = own.listen;
+    crate::relay::bind(address).await.map_err(|error| {
+        Refusal::failed(
+            &format!("listening for other hosts on {address} (--listen-addr names another address)"),
+            &error,
+        )
+    })
+}
+
+/// 128 random bits in hexadecimal digits.
+fn random_word() -> Result<String, Refusal> {
+    let mut bytes = [0_u8; 16];
+    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
+        .map_err(|error| Refusal::failed("getting random numbers", &error))?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}

@@ -1,0 +1,195 @@
+//! The store of this host as a member of the cluster's: becoming one, and leaving it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use berth_sdk::MembersError;
+use tokio::time::{Instant, sleep};
+
+use super::{Active, Cluster};
+use crate::agent::write_host;
+use crate::authority::HOST;
+use crate::exchange::consult;
+use crate::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
+use crate::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
+use crate::refusal::Refusal;
+use crate::relay::Relay;
+use crate::roles::{MemberSettings, StoreRole, places, should_be_member};
+use crate::state::place;
+use crate::ways::Purpose;
+
+/// Longest wait until the others have removed a member: another one may have to get a vote and to lead first.
+const LEAVING: Duration = Duration::from_secs(15);
+/// Pause between two tries.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Longest wait for the authority's key.
+const ANSWER: Duration = Duration::from_secs(5);
+
+fn failed(error: MembersError) -> Refusal {
+    match error {
+        MembersError::Refused { message, .. } => {
+            Refusal::unavailable(format!("the members of the cluster's store: {message}"))
+        }
+        MembersError::Unanswered(failures) => Refusal::unavailable(format!(
+            "the cluster's store does not answer: {}",
+            failures.into_error().chain()
+        )),
+    }
+}
+
+/// Where the other members reach this one.
+fn peer_url(own: &OwnHost) -> String {
+    format!("https://{}", place(&own.address, own.peer_port))
+}
+
+fn settings(
+    folder: &Folder,
+    own: &OwnHost,
+    initial_cluster: Option<String>,
+    odd_voters: &Arc<AtomicBool>,
+) -> MemberSettings {
+    MemberSettings {
+        name: own.name.clone(),
+        port: own.peer_port,
+        url: peer_url(own),
+        initial_cluster,
+        identity: folder.path(IDENTITY),
+        authority: folder.path(AUTHORITY),
+        certificate_name: HOST.to_owned(),
+        key: own.key.clone(),
+        odd_voters: Arc::clone(odd_voters),
+    }
+}
+
+/// What the store of a host is when its process starts. `odd_voters` is that of [`Cluster::new`].
+#[must_use]
+pub fn role_of(data_dir: &Path, own: &OwnHost, odd_voters: &Arc<AtomicBool>) -> StoreRole {
+    if own.is_member {
+        StoreRole::Member(settings(&Folder::of(data_dir), own, None, odd_voters))
+    } else {
+        StoreRole::Nothing
+    }
+}
+
+impl Cluster {
+    /// What the store of a host is started with.
+    pub(super) fn member_settings(&self, own: &OwnHost, initial_cluster: Option<String>) -> MemberSettings {
+        settings(&self.folder, own, initial_cluster, &self.odd_voters)
+    }
+
+    /// Makes the store of this host a member if the cluster wants one more. One change at a time: the caller sees to it.
+    pub(super) async fn settle_role(&self, active: &Arc<Active>) -> Result<(), Refusal> {
+        let own = active.own();
+        let is_wanted = !own.is_member && should_be_member(&active.view.borrow(), &own.id);
+        if !is_wanted {
+            return Ok(());
+        }
+        self.fetch_authority(active).await?;
+        let url = peer_url(&own);
+        let members = active.store.members().await.map_err(failed)?;
+        let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
+        if !is_known && places(&active.view.borrow(), members.len()) == 0 {
+            // Another host was faster, and has not told so yet.
+            return Ok(());
+        }
+        let mut others = Vec::new();
+        let mut is_added = false;
+        for member in members {
+            let is_own = member
+                .peer_urls
+                .iter()
+                .any(|known| known.trim_end_matches('/') == url);
+            if !is_own {
+                let name = if member.name.is_empty() {
+                    &member.id
+                } else {
+                    &member.name
+                };
+                others.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
+            } else if member.name.is_empty() {
+                // An earlier try was cut short.
+                is_added = true;
+            } else {
+                active.store.remove_member(&member.id).await.map_err(failed)?;
+            }
+        }
+        if !is_added {
+            active
+                .store
+                .add_member(std::slice::from_ref(&url))
+                .await
+                .map_err(failed)?;
+        }
+        others.push(format!("{}={url}", own.name));
+        let settings = self.member_settings(&own, Some(others.join(",")));
+        self.set_relay(None);
+        if let Err(refusal) = self.half.change(StoreRole::Member(settings)).await {
+            self.half.change(StoreRole::Nothing).await?;
+            let members = self.running().as_ref().map(|running| running.members.subscribe());
+            if let Some(members) = members {
+                let relay = Relay::start(&self.half.addresses(), Arc::clone(&active.ways), members).await?;
+                self.set_relay(Some(relay));
+            }
+            return Err(refusal);
+        }
+        active.change_own(|own| own.is_member = true)?;
+        if let Some(running) = self.running().as_ref() {
+            running
+                .store_at
+                .send_replace(self.half.addresses().first().copied());
+        }
+        tracing::info!("the store of this host is a member of the cluster's now");
+        // The upkeep tells it again if this fails.
+        drop(write_host(&active.store, &active.document(), false).await);
+        Ok(())
+    }
+
+    fn set_relay(&self, relay: Option<Relay>) {
+        if let Some(running) = self.running().as_mut() {
+            running.relay = relay;
+        }
+    }
+
+    /// Members take hosts in, and need the authority's key for that.
+    async fn fetch_authority(&self, active: &Active) -> Result<(), Refusal> {
+        if active.folder.read(AUTHORITY_KEY).is_ok() {
+            return Ok(());
+        }
+        let members = active.view.borrow().members(&active.id);
+        let mut last = Refusal::unavailable("no host with a member of the store is known");
+        for member in members {
+            match active.ways.call(&member, Purpose::Joining).await {
+                Ok(stream) => {
+                    let granted: Granted = consult(stream, GET_AUTHORITY_KEY, &(), ANSWER).await?;
+                    return active.folder.write(AUTHORITY_KEY, &granted.text);
+                }
+                Err(error) => last = Refusal::failed(&format!("calling {member}"), &error),
+            }
+        }
+        Err(last)
+    }
+
+    /// Has the others go on without a member. If it is the only one with a vote, another one gets a vote first.
+    pub(super) async fn remove_member(&self, active: &Active, name: &str) -> Result<(), Refusal> {
+        self.odd_voters.store(false, Ordering::Relaxed);
+        let begun = Instant::now();
+        let removed = loop {
+            let removing = async {
+                let members = active.store.members().await?;
+                match members.iter().find(|member| member.name == name) {
+                    Some(member) => active.store.remove_member(&member.id).await,
+                    None => Ok(()),
+                }
+            };
+            match removing.await {
+                Ok(()) => break Ok(()),
+                Err(error) if begun.elapsed() > LEAVING => break Err(failed(error)),
+                Err(_) => sleep(PAUSE).await,
+            }
+        };
+        self.odd_voters.store(true, Ordering::Relaxed);
+        removed
+    }
+}

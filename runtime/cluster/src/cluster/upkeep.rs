@@ -1,0 +1,211 @@
+//! What a host sees to for as long as it belongs to a cluster: that the others know it as it is, that it has a certificate, and that
+//! its store has the right role.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_sdk::query_of;
+use berth_wire::cluster::{HOSTS_KEY, HostDocument};
+use bytes::Bytes;
+use http::{Method, Request, header};
+use http_body_util::Full;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use tokio::time::{sleep, timeout};
+
+use super::place::{interfaces, own_address};
+use super::{Active, Cluster};
+use crate::agent::write_host;
+use crate::authority::{RENEWED_BEFORE, new_key};
+use crate::exchange::{Answer, consult, send};
+use crate::join::{Granted, RENEW, Renewal};
+use crate::own_host::IDENTITY;
+use crate::refusal::Refusal;
+use crate::roles::StoreRole;
+use crate::ways::{Purpose, holds_for};
+
+/// How often everything is looked at without a change.
+const LOOK: Duration = Duration::from_secs(10);
+/// A burst of changes is looked at once.
+const QUIET: Duration = Duration::from_millis(500);
+/// Longest wait for a new certificate.
+const ANSWER: Duration = Duration::from_secs(10);
+
+const FORM: &str = "application/x-www-form-urlencoded";
+
+/// Sees to it until the host leaves.
+pub(super) async fn run(cluster: Weak<Cluster>, active: Arc<Active>) {
+    let mut view = active.view.clone();
+    loop {
+        drop(timeout(LOOK, view.changed()).await);
+        sleep(QUIET).await;
+        let Some(cluster) = cluster.upgrade() else { return };
+        for done in [
+            cluster.follow_members(&active),
+            cluster.follow_address(&active).await,
+            renew(&active).await,
+            tell(&active).await,
+            cluster.take_role(&active).await,
+        ] {
+            if let Err(refusal) = done {
+                tracing::debug!(reason = refusal.message, "the host will try again");
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// Keeps the addresses of the members, also for the next start.
+    fn follow_members(&self, active: &Active) -> Result<(), Refusal> {
+        let view = Arc::clone(&active.view.borrow());
+        let members = view.members(&active.id);
+        if !view.is_known || members.is_empty() {
+            return Ok(());
+        }
+        if let Some(running) = self.running().as_ref() {
+            running.members.send_if_modified(|known| {
+                let is_new = *known != members;
+                known.clone_from(&members);
+                is_new
+            });
+        }
+        active.change_own(|own| own.entrances = members).map(drop)
+    }
+
+    /// An address that nobody has chosen is that of the interface, which may get another one. A member says so to the others when it
+    /// starts, also without a majority.
+    async fn follow_address(&self, active: &Active) -> Result<(), Refusal> {
+        let own = active.own();
+        let interfaces = interfaces();
+        let is_there = interfaces
+            .iter()
+            .any(|(_, address)| address.to_string() == own.address);
+        if own.is_told || is_there {
+            return Ok(());
+        }
+        let Ok(_changing) = self.changing.try_lock() else {
+            return Ok(());
+        };
+        let other: Option<SocketAddr> = own.entrances.first().and_then(|place| place.parse().ok());
+        let address = own_address(other, &interfaces)?.to_string();
+        tracing::warn!(
+            before = own.address,
+            now = address,
+            "this host has another address now"
+        );
+        let own = active.change_own(|own| own.address.clone_from(&address))?;
+        if own.is_member {
+            let role = StoreRole::Member(self.member_settings(&own, None));
+            self.half.change(role).await?;
+        }
+        self.half.advertise(Some(address)).await
+    }
+
+    async fn take_role(&self, active: &Arc<Active>) -> Result<(), Refusal> {
+        // Whoever joins or leaves sees to it.
+        let Ok(_changing) = self.changing.try_lock() else {
+            return Ok(());
+        };
+        self.settle_role(active).await
+    }
+}
+
+/// Writes the host's document when it is not as it should be. One that is gone was removed by somebody.
+async fn tell(active: &Active) -> Result<(), Refusal> {
+    let view = Arc::clone(&active.view.borrow());
+    let document = active.document();
+    let Some(known) = view.hosts.get(&active.id) else {
+        if view.is_known {
+            tracing::warn!(
+                "this host was removed from its cluster: berth leave, and then berth join with a new token"
+            );
+        }
+        return Ok(());
+    };
+    let labels = known.labels.clone();
+    let document = HostDocument { labels, ..document };
+    if **known == document {
+        return Ok(());
+    }
+    if known.address == document.address {
+        let written = write_host(&active.store, &document, false).await;
+        return written.map_err(|error| Refusal::unavailable(error.chain()));
+    }
+    move_to(active, &document).await
+}
+
+/// Tells the others of a new address. The store of this host may hear nothing from them yet, so that one of theirs is asked.
+async fn move_to(active: &Active, document: &HostDocument) -> Result<(), Refusal> {
+    let body = query_of(&[("value", &serde_json::to_string(document).unwrap_or_default())]);
+    let target = format!(
+        "/v2/keys{}?prevExist=true",
+        crate::state::key("hosts", &active.id)
+    );
+    if tell_others(active, Method::PUT, &target, FORM, body)
+        .await
+        .is_ok()
+    {
+        return Ok(());
+    }
+    let written = write_host(&active.store, document, false).await;
+    written.map_err(|error| Refusal::unavailable(error.chain()))
+}
+
+/// Sends a request to the store of another host.
+async fn tell_others(
+    active: &Active,
+    method: Method,
+    target: &str,
+    kind: &'static str,
+    body: String,
+) -> Result<Answer, Refusal> {
+    let mut last = Refusal::unavailable("no other host has a member of the store");
+    for place in active.own().entrances {
+        let sent = async {
+            let stream = active.ways.call(&place, Purpose::Store).await?;
+            let request = Request::builder()
+                .method(method.clone())
+                .uri(target)
+                .header(header::CONTENT_TYPE, kind)
+                .header(HOSTS_KEY, &active.key)
+                .body(Full::new(Bytes::from(body.clone())))
+                .map_err(std::io::Error::other)?;
+            send(stream, request, ANSWER).await
+        };
+        match sent.await {
+            Ok(answer) if answer.status.is_success() => return Ok(answer),
+            Ok(answer) => last = Refusal::unavailable(String::from_utf8_lossy(&answer.body)),
+            Err(error) => last = Refusal::failed(&format!("calling {place}"), &error),
+        }
+    }
+    Err(last)
+}
+
+/// Gets a new certificate in time, and also when the host was away for longer than the old one held.
+async fn renew(active: &Active) -> Result<(), Refusal> {
+    let shown = active.folder.read(IDENTITY)?;
+    let shown = CertificateDer::from_pem_slice(shown.as_bytes());
+    let shown = shown.map_err(|error| Refusal::failed("reading this host's certificate", &error))?;
+    if holds_for(&shown).is_some_and(|rest| rest > RENEWED_BEFORE) {
+        return Ok(());
+    }
+    let own = active.own();
+    let mut places = own.entrances.clone();
+    if own.is_member {
+        places.push(crate::state::place(&own.address, own.port));
+    }
+    for place in places {
+        let Ok(stream) = active.ways.call(&place, Purpose::Joining).await else {
+            continue;
+        };
+        let (key, public_key) = new_key()?;
+        let granted: Granted = consult(stream, RENEW, &Renewal { public_key }, ANSWER).await?;
+        active.folder.write(IDENTITY, &(key + &granted.text))?;
+        tracing::info!("this host has a new certificate");
+        return active.ways.reload();
+    }
+    Err(Refusal::unavailable(
+        "no host could be asked for a new certificate",
+    ))
+}

@@ -1,0 +1,211 @@
+//! The port for other hosts. Whoever calls has a certificate of the cluster, but for one request: to join.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::authority::Pair;
+use crate::cluster::Active;
+use crate::join::{self, AUTHORITY_KEY, Granted, JOIN, RENEW};
+use crate::own_host::{AUTHORITY, AUTHORITY_KEY as AUTHORITY_KEY_FILE};
+use crate::refusal::Refusal;
+use crate::ways::{Purpose, holds_for, probe_silence};
+
+/// Connections at once; further ones wait. Each container that somebody watches from afar has one.
+const CONNECTIONS: usize = 4_096;
+/// A caller has its handshake done in this time.
+const HANDSHAKE: Duration = Duration::from_secs(5);
+/// A request to join or for a certificate is answered in this time.
+const JOINING: Duration = Duration::from_secs(20);
+/// Pause after an accept that failed.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The longest request to join.
+const LONGEST: usize = 64 << 10;
+
+/// What is behind the port.
+#[derive(Debug)]
+pub(crate) struct Entrance {
+    pub(crate) host: Arc<Active>,
+    /// The engine's own socket.
+    pub(crate) engine: PathBuf,
+    /// Where the store of this host serves clients, if it is a member.
+    pub(crate) store: watch::Receiver<Option<SocketAddr>>,
+}
+
+/// Who called.
+struct Caller {
+    /// The host that its certificate names, and whether that holds now.
+    host: Option<(String, bool)>,
+}
+
+impl Entrance {
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let places = Arc::new(Semaphore::new(CONNECTIONS));
+        loop {
+            // It is never closed.
+            let place = Arc::clone(&places).acquire_owned().await.ok();
+            match listener.accept().await {
+                Ok((stream, caller)) => {
+                    let entrance = Arc::clone(&self);
+                    tokio::spawn(async move {
+                        let _place = place;
+                        if let Err(error) = entrance.attend(stream).await {
+                            tracing::debug!(%caller, %error, "a connection of another host ended");
+                        }
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a connection of another host was not taken");
+                    sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn attend(&self, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        probe_silence(&stream)?;
+        let shaking = timeout(HANDSHAKE, self.host.ways.acceptor().accept(stream));
+        let mut stream = shaking.await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let (_, session) = stream.get_ref();
+        let shown = session.peer_certificates().and_then(|shown| shown.first());
+        let caller = Caller {
+            host: shown.and_then(|shown| {
+                let name = berth_tls::common_name(shown)?;
+                Some((name.to_string(), holds_for(shown).is_some()))
+            }),
+        };
+        let refused = || io::Error::new(io::ErrorKind::PermissionDenied, "no host of this cluster");
+        match Purpose::of(session.alpn_protocol()) {
+            Some(Purpose::Joining) => timeout(JOINING, self.answer_all(stream, &caller))
+                .await
+                .map_err(|_| io::ErrorKind::TimedOut)?,
+            _ if !self.is_known(&caller) => Err(refused()),
+            Some(Purpose::Engine) => pipe(&mut stream, UnixStream::connect(&self.engine).await?).await,
+            Some(Purpose::Store) => {
+                let store = *self.store.borrow();
+                let store = store.ok_or(io::ErrorKind::NotConnected)?;
+                let member = TcpStream::connect(store).await?;
+                member.set_nodelay(true)?;
+                pipe(&mut stream, member).await
+            }
+            None => Err(refused()),
+        }
+    }
+
+    /// Whether the caller belongs to the cluster now. A host that was removed is out at once, whatever its certificate says.
+    fn is_known(&self, caller: &Caller) -> bool {
+        let view = self.host.view.borrow();
+        caller
+            .host
+            .as_ref()
+            .is_some_and(|(host, holds)| *holds && (!view.is_known || view.hosts.contains_key(host)))
+    }
+
+    async fn answer_all(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+        caller: &Caller,
+    ) -> io::Result<()> {
+        let service = service_fn(|request| async {
+            let (status, body) = match self.answer(request, caller).await {
+                Ok(body) => (StatusCode::OK, body),
+                Err(refusal) => (
+                    StatusCode::from_u16(refusal.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+                    refusal.message.into_bytes(),
+                ),
+            };
+            let mut response = Response::new(Full::new(Bytes::from(body)));
+            *response.status_mut() = status;
+            Ok::<_, Infallible>(response)
+        });
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(stream), service);
+        connection.await.map_err(io::Error::other)
+    }
+
+    async fn answer(&self, request: Request<Incoming>, caller: &Caller) -> Result<Vec<u8>, Refusal> {
+        let path = request.uri().path().to_owned();
+        let stranger = || Refusal {
+            status: 403,
+            message: "this host does not belong to the cluster: berth leave, and then berth join".to_owned(),
+        };
+        match (path.as_str(), &caller.host) {
+            (JOIN, _) => {
+                let host = join::Host {
+                    own: &self.host.name(),
+                    key: &self.host.key,
+                    authority: self.authority()?,
+                    store: &self.host.store,
+                    view: self.host.view.borrow().clone(),
+                };
+                document(&join::admit(host, read(request).await?).await?)
+            }
+            // An old certificate is good for this: its host was away for longer than that holds.
+            (RENEW, Some((host, _))) if self.host.view.borrow().hosts.contains_key(host) => {
+                let renewal: join::Renewal = read(request).await?;
+                let text = self.authority()?.sign(host, &renewal.public_key)?;
+                document(&Granted { text })
+            }
+            (AUTHORITY_KEY, Some(_)) if self.is_known(caller) => {
+                let text = self.host.folder.read(AUTHORITY_KEY_FILE)?;
+                document(&Granted { text })
+            }
+            _ => Err(stranger()),
+        }
+    }
+
+    /// Only hosts with a member have its key.
+    fn authority(&self) -> Result<Pair, Refusal> {
+        let folder = &self.host.folder;
+        let key = folder.read(AUTHORITY_KEY_FILE).map_err(|_| {
+            Refusal::unavailable(format!(
+                "{} takes no hosts in: berth up names those that do",
+                self.host.name()
+            ))
+        })?;
+        Ok(Pair {
+            certificate: folder.read(AUTHORITY)?,
+            key,
+        })
+    }
+}
+
+/// Both directions, each to its end.
+async fn pipe(
+    caller: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    mut behind: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
+    copy_bidirectional(caller, &mut behind).await.map(drop)
+}
+
+async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, Refusal> {
+    let body = Limited::new(request.into_body(), LONGEST).collect().await;
+    let body = body
+        .map_err(|error| Refusal::wrong(error.to_string()))?
+        .to_bytes();
+    serde_json::from_slice(&body)
+        .map_err(|error| Refusal::wrong(format!("the request cannot be read: {error}")))
+}
+
+fn document(document: &impl Serialize) -> Result<Vec<u8>, Refusal> {
+    serde_json::to_vec(document).map_err(|error| Refusal::failed("writing an answer", &error))
+}

@@ -1,0 +1,133 @@
+//! One request of HTTP over a connection that is there, and its whole answer.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Empty, Full, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::refusal::Refusal;
+use crate::ways::Duplex;
+
+/// The longest answer: a list of some ten thousand containers.
+const LONGEST: usize = 64 << 20;
+
+/// A whole answer.
+#[derive(Debug, Clone)]
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    pub(crate) body: Bytes,
+}
+
+impl Answer {
+    /// Its document.
+    pub(crate) fn document<T: DeserializeOwned>(&self) -> io::Result<T> {
+        serde_json::from_slice(&self.body).map_err(io::Error::other)
+    }
+}
+
+/// Asks, and waits for the answer so long at most.
+pub(crate) async fn ask(
+    stream: impl Duplex + 'static,
+    method: Method,
+    target: &str,
+    body: Bytes,
+    limit: Duration,
+) -> io::Result<Answer> {
+    let request = Request::builder()
+        .method(method)
+        .uri(target)
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(Full::new(body));
+    send(stream, request.map_err(io::Error::other)?, limit).await
+}
+
+/// The same for a request that is there already.
+pub(crate) async fn send(
+    stream: impl Duplex + 'static,
+    mut request: Request<Full<Bytes>>,
+    limit: Duration,
+) -> io::Result<Answer> {
+    let headers = request.headers_mut();
+    headers.insert(header::HOST, HeaderValue::from_static("berth"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let asking = async { whole(begin(stream, request).await?).await };
+    let slow = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    timeout(limit, asking).await.map_err(|_| slow())?
+}
+
+/// Sends a request and reads the head of its answer. The connection goes on beside it for as long as somebody reads.
+async fn begin<B>(stream: impl Duplex + 'static, request: Request<B>) -> io::Result<Response<Incoming>>
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+{
+    let handshake = http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(io::Error::other)?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::trace!(%error, "a request to an engine was cut short");
+        }
+    });
+    sender.send_request(request).await.map_err(io::Error::other)
+}
+
+/// Gets something from one engine, and gives it to another one while it comes.
+pub(crate) async fn hand_over(
+    source: impl Duplex + 'static,
+    from: &str,
+    target: impl Duplex + 'static,
+    to: &str,
+) -> io::Result<Answer> {
+    let request = |method, uri: &str| {
+        Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(header::HOST, "berth")
+            .header(header::CONNECTION, "close")
+    };
+    let getting = request(Method::GET, from).body(Empty::new());
+    let got = begin(source, getting.map_err(io::Error::other)?).await?;
+    if !got.status().is_success() {
+        return whole(got).await;
+    }
+    let giving = request(Method::POST, to).header(header::CONTENT_TYPE, "application/x-tar");
+    let giving = giving.body(got.into_body()).map_err(io::Error::other)?;
+    whole(begin(target, giving).await?).await
+}
+
+async fn whole(answer: Response<Incoming>) -> io::Result<Answer> {
+    let status = answer.status();
+    let body = Limited::new(answer.into_body(), LONGEST).collect().await;
+    let body = body.map_err(io::Error::other)?.to_bytes();
+    Ok(Answer { status, body })
+}
+
+/// Sends a document to another host and reads the one that it answers with. What it refuses is told in its own words.
+pub(crate) async fn consult<T: DeserializeOwned>(
+    stream: impl Duplex + 'static,
+    target: &str,
+    document: &impl Serialize,
+    limit: Duration,
+) -> Result<T, Refusal> {
+    let body = serde_json::to_vec(document).unwrap_or_default();
+    let failed = |error: io::Error| Refusal::failed("asking another host of the cluster", &error);
+    let answer = ask(stream, Method::POST, target, body.into(), limit)
+        .await
+        .map_err(failed)?;
+    if !answer.status.is_success() {
+        return Err(Refusal {
+            status: answer.status.as_u16(),
+            message: String::from_utf8_lossy(&answer.body).trim().to_owned(),
+        });
+    }
+    answer.document().map_err(failed)
+}

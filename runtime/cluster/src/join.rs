@@ -1,0 +1,317 @@
+//! Taking a host in: what the two sides say to each other, and everything that is checked before anything changes.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_sdk::{EtcdClient, GetOptions};
+use berth_wire::cluster::{FORMAT, HostDocument};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use crate::agent::{memory, now, write_host};
+use crate::authority::Pair;
+use crate::exchange::consult;
+use crate::refusal::Refusal;
+use crate::state::{View, key, place};
+use crate::token::Token;
+use crate::ways::call_stranger;
+
+/// The requests at the entrance.
+pub(crate) const JOIN: &str = "/join";
+pub(crate) const RENEW: &str = "/renew";
+pub(crate) const AUTHORITY_KEY: &str = "/authority";
+
+/// Where other hosts reach one, unless something else is said.
+pub(crate) const PORT: u16 = 2377;
+
+/// Longest wait for the host that takes this one in. It calls back twice.
+const LONGEST_ANSWER: Duration = Duration::from_secs(10);
+/// Longest wait for a host that is called back.
+const LONGEST_CALL: Duration = Duration::from_secs(2);
+/// Clocks that differ by more seconds are put right first.
+const MOST_SKEW: i64 = 60;
+/// The longest name of a host: it stands in front of URLs and in certificates.
+const LONGEST_NAME: usize = 63;
+
+/// A host that wants to join.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Applicant {
+    pub(crate) secret: String,
+    pub(crate) public_key: String,
+    /// What it says to whoever calls it back.
+    pub(crate) password: String,
+    pub(crate) peer_port: u16,
+    /// Its clock, in seconds since 1970.
+    pub(crate) time: i64,
+    pub(crate) host: HostDocument,
+}
+
+/// What a host gets that was taken in.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Admission {
+    pub(crate) certificate: String,
+    pub(crate) authority: String,
+    /// What all hosts of the cluster know.
+    pub(crate) key: String,
+    /// Its name may be taken.
+    pub(crate) host: HostDocument,
+    /// Hosts that have a member of the store.
+    pub(crate) entrances: Vec<String>,
+}
+
+/// A new certificate for a host that has one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Renewal {
+    pub(crate) public_key: String,
+}
+
+/// The answer, also to a member that needs the authority's key.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Granted {
+    pub(crate) text: String,
+}
+
+/// What this machine is. The name of the machine is a label: whoever sends it may not be the first.
+pub(crate) fn describe(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
+    let mut name: String = name
+        .chars()
+        .map(|letter| {
+            if letter.is_ascii_alphanumeric() || "-_.".contains(letter) {
+                letter
+            } else {
+                '-'
+            }
+        })
+        .take(LONGEST_NAME - 4)
+        .collect();
+    if name.is_empty() {
+        name = "host".to_owned();
+    }
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    HostDocument {
+        format: FORMAT,
+        id,
+        name,
+        address,
+        port,
+        version: version.to_owned(),
+        cpus: u32::try_from(cpus).unwrap_or(u32::MAX),
+        memory: memory("MemTotal:"),
+        is_member: false,
+        since: now(),
+        labels: std::collections::BTreeMap::new(),
+    }
+}
+
+/// The address of this host on the way to another one. Nothing is sent for that.
+pub(crate) fn address_towards(other: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = if other.is_ipv4() {
+        std::net::Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        std::net::Ipv6Addr::UNSPECIFIED.into()
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(other)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Asks one host after the other, and gives the answer of the first that is reached.
+pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admission, Refusal> {
+    let mut silent = Vec::new();
+    for place in &token.addresses {
+        match call_stranger(place, token.fingerprint).await {
+            Ok(stream) => return consult(stream, JOIN, applicant, LONGEST_ANSWER).await,
+            Err(error) => silent.push(format!("{place}: {error}")),
+        }
+    }
+    Err(Refusal::unavailable(format!(
+        "no host of the cluster is reached from here ({}): open its port {PORT} for this host, or name another address with \
+         --remote-addr",
+        silent.join("; ")
+    )))
+}
+
+/// Says a password to everybody who connects: the other host proves by it that it reaches this one, and no other.
+pub(crate) async fn say(listener: &TcpListener, password: &str) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        // Whoever does not listen was another one.
+        drop(stream.write_all(password.as_bytes()).await);
+    }
+}
+
+/// Whether a port is that of the host that says this.
+async fn hears(place: &str, password: &str) -> io::Result<bool> {
+    let hearing = async {
+        let stream = TcpStream::connect(place).await?;
+        let mut said = String::new();
+        stream.take(256).read_to_string(&mut said).await?;
+        Ok(said == password)
+    };
+    timeout(LONGEST_CALL, hearing)
+        .await
+        .map_err(|_| io::ErrorKind::TimedOut)?
+}
+
+/// What the host that takes others in knows.
+#[derive(Debug)]
+pub(crate) struct Host<'a> {
+    pub(crate) own: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) authority: Pair,
+    pub(crate) store: &'a EtcdClient,
+    pub(crate) view: Arc<View>,
+}
+
+/// Takes a host in, if everything is as it should be.
+pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admission, Refusal> {
+    check_secret(host.store, &applicant.secret).await?;
+    let asked = &applicant.host;
+    if asked.format != FORMAT {
+        return Err(Refusal::wrong(format!(
+            "this host has berth {}, which the hosts of the cluster do not understand: install their version",
+            asked.version
+        )));
+    }
+    check_clock(host.own, now(), applicant.time)?;
+    check_ways(host.own, &applicant).await?;
+    let document = HostDocument {
+        name: free_name(&host.view, &asked.id, &asked.name),
+        since: now(),
+        is_member: false,
+        ..asked.clone()
+    };
+    let certificate = host.authority.sign(&document.id, &applicant.public_key)?;
+    let written = write_host(host.store, &document, true).await;
+    written.map_err(|error| Refusal::unavailable(format!("the cluster's store: {}", error.chain())))?;
+    tracing::info!(
+        host = document.name,
+        address = document.address,
+        "a host has joined"
+    );
+    Ok(Admission {
+        certificate,
+        authority: host.authority.certificate,
+        key: host.key.to_owned(),
+        host: document,
+        entrances: host.view.members(""),
+    })
+}
+
+async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), Refusal> {
+    let options = GetOptions {
+        quorum: true,
+        ..GetOptions::default()
+    };
+    let known = match store.get(&key("tokens", "join"), options).await {
+        Ok(answer) => answer.event.node.value,
+        Err(error) if error.store_code().is_some() => None,
+        Err(error) => {
+            return Err(Refusal::unavailable(format!(
+                "the cluster has no majority of its members now, and takes no host in: {}",
+                error.chain()
+            )));
+        }
+    };
+    if secret.is_empty() || known.as_deref() != Some(secret) {
+        return Err(Refusal {
+            status: 403,
+            message: "the token does not hold any more: berth up on a host of the cluster prints a new one"
+                .to_owned(),
+        });
+    }
+    Ok(())
+}
+
+fn check_clock(own: &str, own_time: i64, time: i64) -> Result<(), Refusal> {
+    let ahead = time.saturating_sub(own_time);
+    if ahead.abs() <= MOST_SKEW {
+        return Ok(());
+    }
+    let (length, unit) = match ahead.abs() {
+        seconds @ ..120 => (seconds, "seconds"),
+        seconds @ ..7_200 => (seconds / 60, "minutes"),
+        seconds @ ..172_800 => (seconds / 3_600, "hours"),
+        seconds => (seconds / 86_400, "days"),
+    };
+    let way = if ahead > 0 { "ahead of" } else { "behind" };
+    Err(Refusal::wrong(format!(
+        "the clock of this host is {length} {unit} {way} that of {own}: set it (timedatectl set-ntp true), and join again"
+    )))
+}
+
+/// Both ports of a host have to be reached from here: others will call it.
+async fn check_ways(own: &str, applicant: &Applicant) -> Result<(), Refusal> {
+    let asked = &applicant.host;
+    let closed = |port: u16, why: String| {
+        Refusal::wrong(format!(
+            "{own} does not reach this host at {}: {why}. Open port {port} for the hosts of the cluster, or name the address \
+             by which they reach this one with --advertise-addr",
+            place(&asked.address, port)
+        ))
+    };
+    match hears(&place(&asked.address, asked.port), &applicant.password).await {
+        Ok(true) => {}
+        Ok(false) => return Err(closed(asked.port, "another host answers there".to_owned())),
+        Err(error) => return Err(closed(asked.port, error.to_string())),
+    }
+    let peers = TcpStream::connect(place(&asked.address, applicant.peer_port));
+    match timeout(LONGEST_CALL, peers).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(closed(applicant.peer_port, error.to_string())),
+        Err(_) => Err(closed(applicant.peer_port, "no answer".to_owned())),
+    }
+}
+
+/// The name of a host, with a number behind it if another one has it already.
+fn free_name(view: &View, id: &str, name: &str) -> String {
+    let is_taken = |name: &str| view.hosts.values().any(|host| host.id != id && host.name == name);
+    let numbered = (2..).map(|number| format!("{name}-{number}"));
+    let mut names = std::iter::once(name.to_owned()).chain(numbered);
+    names.find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_host_of_a_name_gets_a_number() {
+        let mut view = View::default();
+        assert_eq!(free_name(&view, "1", "raspberrypi"), "raspberrypi");
+        for (id, name) in [("1", "raspberrypi"), ("2", "raspberrypi-2")] {
+            let host = HostDocument {
+                id: id.to_owned(),
+                name: name.to_owned(),
+                ..HostDocument::default()
+            };
+            view.hosts.insert(id.to_owned(), Arc::new(host));
+        }
+        assert_eq!(free_name(&view, "3", "raspberrypi"), "raspberrypi-3");
+        assert_eq!(
+            free_name(&view, "1", "raspberrypi"),
+            "raspberrypi",
+            "it was there"
+        );
+        let host = describe("x".to_owned(), "my host,\n=", "1", String::new(), 1);
+        assert_eq!(host.name, "my-host---");
+        assert_eq!(describe("x".to_owned(), "", "1", String::new(), 1).name, "host");
+    }
+
+    #[test]
+    fn clocks_that_are_wrong_are_named() {
+        assert_eq!(check_clock("a", 1_000_000, 1_000_030), Ok(()));
+        for (time, words) in [
+            (1_000_000 + 3 * 3_600, "is 3 hours ahead of that of a"),
+            (1_000_000 - 3 * 3_600, "is 3 hours behind that of a"),
+            (1_000_000 - 90, "is 90 seconds behind that of a"),
+            (0, "is 11 days behind that of a"),
+        ] {
+            let refused = check_clock("a", 1_000_000, time).expect_err(words);
+            assert!(refused.message.contains(words), "{refused}");
+        }
+    }
+}

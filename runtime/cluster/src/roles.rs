@@ -1,0 +1,135 @@
+//! Whose store is a member of the cluster's, and whose is a gateway to it; and what a process has to do for either.
+
+use std::fmt::Debug;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tokio::net::UnixListener;
+
+use crate::refusal::Refusal;
+use crate::state::View;
+
+/// Work that may be refused.
+pub type Working<'a, T> = Pin<Box<dyn Future<Output = Result<T, Refusal>> + Send + 'a>>;
+
+/// The parts of this process that a cluster changes.
+pub trait StoreHalf: Debug + Send + Sync {
+    /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
+    fn change(&self, to: StoreRole) -> Working<'_, ()>;
+
+    /// The addresses for clients, those without TLS only.
+    fn addresses(&self) -> Vec<SocketAddr>;
+
+    /// Has published ports registered at the address where other hosts reach this one; `None`: as without a cluster.
+    fn advertise(&self, address: Option<String>) -> Working<'_, ()>;
+
+    /// Opens the cluster's own socket.
+    fn open_door(&self) -> Working<'_, UnixListener>;
+}
+
+/// What the store of a host is.
+#[derive(Debug, Clone)]
+pub enum StoreRole {
+    /// A member by itself. With `false` it begins anew, or with what it had before it joined: its data belongs to the cluster.
+    Alone(bool),
+    /// A member of the cluster's store.
+    Member(MemberSettings),
+    /// None: the addresses for clients are free for a [`crate::Relay`].
+    Nothing,
+}
+
+/// Settings of a member beside those of the process.
+#[derive(Debug, Clone)]
+pub struct MemberSettings {
+    /// Its name, that of the host.
+    pub name: String,
+    /// The port for other members, on all addresses.
+    pub port: u16,
+    /// What others are told to use.
+    pub url: String,
+    /// `NAME=URL[,..]` of a cluster that it joins now; `None` for a member that is there.
+    pub initial_cluster: Option<String>,
+    /// Its certificate, with that of the authority, and its private key.
+    pub identity: PathBuf,
+    /// The authority's certificate.
+    pub authority: PathBuf,
+    /// The name that certificates of other members have.
+    pub certificate_name: String,
+    /// What all hosts of the cluster know.
+    pub key: String,
+    /// Votes are given so that their number is odd, while this says so.
+    pub odd_voters: Arc<AtomicBool>,
+}
+
+/// How many members a cluster has: one may be lost of three, two of five. Of two hosts one has a copy without a vote.
+fn wanted(hosts: usize) -> usize {
+    match hosts {
+        0..=2 => hosts,
+        3..=6 => 3,
+        _ => 5,
+    }
+}
+
+/// How many members are missing, if there are so many.
+pub(crate) fn places(view: &View, members: usize) -> usize {
+    wanted(view.hosts.len()).saturating_sub(members)
+}
+
+/// Whether the store of a host should become a member: those that are longest there do.
+pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
+    let members = view.hosts.values().filter(|host| host.is_member).count();
+    let places = places(view, members);
+    let mut next: Vec<_> = view
+        .hosts
+        .values()
+        .filter(|host| !host.is_member && (view.silent_for(&host.id).is_none() || host.id == own))
+        .map(|host| (host.since, host.id.as_str()))
+        .collect();
+    next.sort_unstable();
+    next.iter().take(places).any(|(_, id)| *id == own)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_wire::cluster::HostDocument;
+
+    use super::*;
+
+    fn view(members: usize, others: usize) -> View {
+        let mut view = View::default();
+        for number in 0..members + others {
+            let host = HostDocument {
+                id: format!("{number:02}"),
+                is_member: number < members,
+                ..HostDocument::default()
+            };
+            view.hosts.insert(host.id.clone(), Arc::new(host));
+        }
+        view
+    }
+
+    #[test]
+    fn the_longest_there_become_members() {
+        for (members, others, wanted) in [
+            (1, 1, &["01"][..]),
+            (2, 1, &["02"]),
+            (3, 1, &[]),
+            (3, 3, &[]),
+            (3, 4, &["03", "04"]),
+            (5, 9, &[]),
+            (1, 3, &["01", "02"]),
+        ] {
+            let view = view(members, others);
+            let chosen: Vec<&str> = view
+                .hosts
+                .values()
+                .filter(|host| !host.is_member && should_be_member(&view, &host.id))
+                .map(|host| host.id.as_str())
+                .collect();
+            assert_eq!(chosen, wanted, "{members} members, {others} others");
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Docker's words for a cluster, at the host's own socket: `docker swarm init`, `join`, `join-token` and `leave`, and `docker node`.
+
+use std::time::Duration;
+
+use berth_wire::cluster::{HostRow, JoinRequest};
+use http::StatusCode;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+use crate::refusal::Refusal;
+use crate::state::place;
+
+/// Longest wait for what is not needed for an answer.
+const LONGEST_QUESTION: Duration = Duration::from_secs(1);
+
+/// An answer of Docker's API.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SwarmAnswer {
+    /// The status.
+    pub status: StatusCode,
+    /// The document.
+    pub document: Value,
+}
+
+impl From<Refusal> for SwarmAnswer {
+    fn from(refusal: Refusal) -> Self {
+        Self {
+            status: StatusCode::from_u16(refusal.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            document: json!({ "message": refusal.message }),
+        }
+    }
+}
+
+fn found(document: impl Serialize) -> Result<Value, Refusal> {
+    serde_json::to_value(document).map_err(|error| Refusal::failed("writing an answer", &error))
+}
+
+/// What clients look for in the answer of a host without a cluster.
+fn no_cluster() -> Refusal {
+    Refusal::unavailable(
+        "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \
+         and try again.",
+    )
+}
+
+impl Cluster {
+    /// Answers a request whose path begins with `swarm`, `nodes` or `berth`; `None` for those that are nobody's.
+    pub async fn answer(&self, method: &str, path: &[&str], query: &str, body: &[u8]) -> Option<SwarmAnswer> {
+        let outcome = match (method, path) {
+            ("POST", ["swarm", "init"]) => self.init(body).await,
+            ("POST", ["swarm", "join"]) => match serde_json::from_slice::<JoinRequest>(body) {
+                Ok(request) => self.join(&request).await.map(|()| Value::Null),
+                Err(error) => Err(Refusal::wrong(format!("the request cannot be read: {error}"))),
+            },
+            ("POST", ["swarm", "leave"]) => self.leave().await.map(|()| Value::Null),
+            _ if self.active().is_none() => match path {
+                ["berth", "hosts"] => found(self.rows()),
+                ["swarm" | "nodes", ..] => Err(no_cluster()),
+                _ => return None,
+            },
+            ("GET", ["swarm"]) => self.swarm().await,
+            // Nothing of a Swarm's settings counts here but the wish for another token.
+            ("POST", ["swarm", "update"]) => {
+                match query.contains("Token=true") || query.contains("Token=1") {
+                    true => self.token(true).await.map(|_| Value::Null),
+                    false => Ok(Value::Null),
+                }
+            }
+            ("GET", ["nodes"]) => found(self.rows().iter().map(node).collect::<Vec<_>>()),
+            ("GET", ["nodes", id]) => self.row(id).map(|row| node(&row)),
+            ("DELETE", ["nodes", id]) => self
+                .remove(id, query.contains("force="))
+                .await
+                .map(|()| Value::Null),
+            ("GET", ["berth", "hosts"]) => found(self.rows_with_votes().await),
+            _ => return None,
+        };
+        Some(match outcome {
+            Ok(document) => SwarmAnswer {
+                status: StatusCode::OK,
+                document,
+            },
+            Err(refusal) => refusal.into(),
+        })
+    }
+
+    async fn init(&self, body: &[u8]) -> Result<Value, Refusal> {
+        let request: Value = serde_json::from_slice(body)
+            .map_err(|error| Refusal::wrong(format!("the request cannot be read: {error}")))?;
+        let text = |name: &str| request[name].as_str().unwrap_or_default();
+        self.up(text("ListenAddr"), text("AdvertiseAddr"))
+            .await
+            .map(Value::String)
+    }
+
+    async fn swarm(&self) -> Result<Value, Refusal> {
+        let token = self.token(false).await?;
+        Ok(json!({
+            "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
+            "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
+                "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
+            // There is one kind of host.
+            "JoinTokens": { "Worker": token, "Manager": token },
+        }))
+    }
+
+    /// The hosts, with what their store knows of votes.
+    async fn rows_with_votes(&self) -> Vec<HostRow> {
+        let mut rows = self.rows();
+        let Some(active) = self.active() else { return rows };
+        let asked = timeout(LONGEST_QUESTION, active.store.standings()).await;
+        let members = asked.map(Result::unwrap_or_default).unwrap_or_default();
+        for row in &mut rows {
+            let member = members.iter().find(|known| known.member.name == row.host.name);
+            row.has_vote = member.map(|member| !member.is_learner);
+        }
+        rows
+    }
+
+    /// A host by its id, the beginning of that, its name, or as the one that was asked.
+    fn row(&self, reference: &str) -> Result<HostRow, Refusal> {
+        let rows = self.rows();
+        let is = |row: &&HostRow| {
+            row.host.id == reference || row.host.name == reference || reference == "self" && row.is_own
+        };
+        let mut begins = rows
+            .iter()
+            .filter(|row| !reference.is_empty() && row.host.id.starts_with(reference));
+        let found = rows
+            .iter()
+            .find(is)
+            .or_else(|| begins.next().filter(|_| begins.next().is_none()));
+        found.cloned().ok_or_else(|| Refusal {
+            status: 404,
+            message: format!("node {reference} not found"),
+        })
+    }
+
+    /// Removes a host that will not come back.
+    async fn remove(&self, reference: &str, by_force: bool) -> Result<(), Refusal> {
+        let row = self.row(reference)?;
+        if row.is_own {
+            return Err(Refusal::wrong("this is the host itself: berth leave"));
+        }
+        if row.silent.is_none() && !by_force {
+            return Err(Refusal::wrong(format!(
+                "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
+                row.host.name
+            )));
+        }
+        self.forget(&row.host).await
+    }
+}
+
+/// A host as `docker node` shows it.
+fn node(row: &HostRow) -> Value {
+    let host = &row.host;
+    let state = if row.silent.is_none() { "ready" } else { "down" };
+    json!({
+        "ID": host.id, "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
+        "Spec": { "Labels": host.labels, "Role": "manager", "Availability": "active" },
+        "Description": {
+            "Hostname": host.name, "Platform": { "Architecture": std::env::consts::ARCH, "OS": "linux" },
+            "Resources": { "NanoCPUs": i64::from(host.cpus) * 1_000_000_000, "MemoryBytes": host.memory },
+            "Engine": { "EngineVersion": host.version, "Plugins": [] }, "TLSInfo": {},
+        },
+        "Status": { "State": state, "Addr": host.address },
+        "ManagerStatus": {
+            "Reachability": if row.silent.is_none() { "reachable" } else { "unreachable" },
+            "Addr": place(&host.address, host.port),
+        },
+    })
+}

@@ -1,0 +1,427 @@
+//! Images made by a Dockerfile.
+//!
+//! ```text
+//!   Dockerfile ──► stages that the target needs ──► steps ──► draft of an image
+//!                                                     │
+//!                        key of a step = key of the one before + its text + the contents of its files
+//!                                                     │
+//!                         known key: the kept draft    └── else: run it in a container, and keep the result
+//! ```
+//!
+//! Steps that were done are kept after a failure, too, so that the next build goes on from there. Whether a step was done before depends
+//! on contents and not on times of files: a fresh clone of a repository builds as fast as the old one.
+
+mod caches;
+mod contexts;
+mod copying;
+mod fetching;
+mod mounts;
+mod placing;
+mod running;
+mod sources;
+mod stage;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use berth_exec::Root;
+use berth_images::{
+    Dockerfile, Draft, Extract, Ignored, Image, ImageStore, Instruction, Keyword, LONGEST_DOCKERFILE,
+    Workplace, decode_text,
+};
+use tokio::sync::mpsc;
+
+use crate::model::build::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
+use crate::model::error::Failure;
+use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, tell_or_stop};
+use stage::StageBuild;
+
+/// Messages of a pull that wait for a slow client.
+const PULL_EVENTS: usize = 64;
+
+/// The longest `.dockerignore`, in bytes.
+const LONGEST_IGNORE: u64 = 1 << 20;
+
+/// How clients begin the name of a Dockerfile that is none of the folder: it is no file of the build.
+const SENT: &[u8] = b".dockerfile.";
+
+/// What is told of a build.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BuildEvent {
+    /// A step begins.
+    Step {
+        /// Which one, counted from one.
+        number: usize,
+        /// How many there are.
+        total: usize,
+        /// As it is written.
+        text: String,
+    },
+    /// It was done before.
+    Cached,
+    /// Its command runs in a container.
+    Running(String),
+    /// What the command says.
+    Output(Vec<u8>),
+    /// The container is gone.
+    Removed(String),
+    /// What the image is after it.
+    Became(String),
+    /// An image is fetched.
+    Pull(PullEvent),
+    /// Something that people should know.
+    Note(String),
+    /// It is done: the id of the image.
+    Built(String),
+    /// It has this name now.
+    Tagged(String),
+}
+
+/// What all stages of a build need.
+struct Builder {
+    engine: EngineHandle,
+    request: BuildRequest,
+    stages: Stages,
+    events: mpsc::Sender<BuildEvent>,
+    /// The files that came with the request.
+    context: PathBuf,
+    place: Workplace,
+    steps: usize,
+}
+
+/// What a stage has become, and the key of its last step.
+#[derive(Clone)]
+struct Made {
+    draft: Draft,
+    key: String,
+    /// The arguments of a stage: those that begin with it have them, too.
+    arguments: Vec<String>,
+}
+
+impl Images<'_> {
+    /// Makes an image of a Dockerfile and the files that are in an archive with it. What was done before is not done again.
+    ///
+    /// # Errors
+    /// When the Dockerfile is not understood, a step fails or the disk refuses. The steps before are kept.
+    pub async fn build(
+        self,
+        mut request: BuildRequest,
+        context: impl Read + Send + 'static,
+        events: mpsc::Sender<BuildEvent>,
+    ) -> Result<(), Failure> {
+        let (file, text) = (request.dockerfile.clone(), request.text.clone());
+        let prepared = self.0.actions.with_images(move |images| {
+            let place = images.workplace()?;
+            let files = place.path().join("context");
+            let failed = || berth_images::ImageError::io("unpacking the files of a build");
+            fs::create_dir(&files).map_err(failed())?;
+            let directory = File::open(&files).map_err(failed())?;
+            berth_images::extract(context, directory.into(), Extract::default())?;
+            Ok((place, files))
+        });
+        let (place, files) = prepared.await?;
+        request.contexts.extend(contexts::take(&files, place.path())?);
+        let own = files.clone();
+        let dockerfile = self
+            .0
+            .actions
+            .blocking(move || match text {
+                Some(text) => understood(text.as_bytes(), &file),
+                None => read_dockerfile(&own, &file),
+            })
+            .await??;
+        let stages = Stages::new(&dockerfile, &request)?;
+        let unused = stages.unused(&dockerfile, &request);
+        let note =
+            (!unused.is_empty()).then(|| BuildFailure::UnusedArguments(format!("[{}]", unused.join(" "))));
+        let builder = Builder {
+            engine: self.0.clone(),
+            steps: stages.steps() + usize::from(!request.labels.is_empty()),
+            stages,
+            events,
+            context: files,
+            place,
+            request,
+        };
+        let mut kept = Vec::new();
+        let made = builder.make_all(&mut kept).await;
+        self.keep(kept).await;
+        let image = builder.finish(&made?).await?;
+        if let Some(note) = note {
+            tell_or_stop(&builder.events, BuildEvent::Note(note.to_string())).await?;
+        }
+        tell_or_stop(&builder.events, BuildEvent::Built(image.id.clone())).await?;
+        for name in &builder.request.names {
+            self.tell("tag", &image.id, name);
+            tell_or_stop(&builder.events, BuildEvent::Tagged(name.clone())).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Images<'_> {
+    /// Keeps what steps have come to, also after a failure: the next try goes on from there.
+    async fn keep(self, steps: Vec<(String, Draft)>) {
+        if steps.is_empty() {
+            return;
+        }
+        let keeping = self
+            .0
+            .actions
+            .with_images(move |images| images.keep_steps(&steps));
+        if let Err(error) = keeping.await {
+            tracing::warn!(%error, "the steps of a build were not kept, the next one does them again");
+        }
+        // Nobody waits for that.
+        let actions = self.0.actions.clone();
+        tokio::spawn(async move {
+            if let Err(error) = actions.with_images(ImageStore::trim_builds).await {
+                tracing::warn!(%error, "no room was made among what builds keep, the next one does it");
+            }
+        });
+    }
+}
+
+/// Reads the Dockerfile, and takes away what `.dockerignore` leaves out: clients that do not read it send it all.
+fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
+    let root = Root::at(files)?;
+    let path = Path::new("/").join(name.trim_start_matches('/'));
+    let limit = u64::try_from(LONGEST_DOCKERFILE).unwrap_or(u64::MAX);
+    if root.directory(&path)?.is_some() {
+        return Err(BuildFailure::DirectoryForDockerfile(name.to_owned()).into());
+    }
+    let bytes = root.file(&path, limit)?;
+    let bytes = bytes.ok_or_else(|| BuildFailure::NoDockerfile(name.to_owned()))?;
+    let dockerfile = understood(&bytes, name)?;
+    if path
+        .file_name()
+        .is_some_and(|name| name.as_bytes().starts_with(SENT))
+    {
+        fs::remove_file(files.join(path.strip_prefix("/").unwrap_or(&path)))?;
+    }
+    // One beside the Dockerfile goes before that of the whole.
+    let own = format!("{name}.dockerignore");
+    for name in [own.as_str(), ".dockerignore"] {
+        let path = Path::new("/").join(name.trim_start_matches('/'));
+        if let Some(bytes) = root.file(&path, LONGEST_IGNORE)? {
+            let ignored = Ignored::parse(&decode_text(&bytes));
+            let ignored = ignored.map_err(|error| BuildFailure::Ignore(name.to_owned(), error))?;
+            leave_out(files, "", &ignored)?;
+            break;
+        }
+    }
+    Ok(dockerfile)
+}
+
+/// Reads a Dockerfile that is called `name`.
+fn understood(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
+    let dockerfile = Dockerfile::read(bytes);
+    let dockerfile = dockerfile.map_err(|error| BuildFailure::Dockerfile(name.to_owned(), error))?;
+    match dockerfile.syntax.as_ref().filter(|name| !is_ours(name)) {
+        Some(frontend) => Err(BuildFailure::Frontend(frontend.clone()).into()),
+        None => Ok(dockerfile),
+    }
+}
+
+/// Whether a frontend reads what is read here.
+fn is_ours(frontend: &str) -> bool {
+    let name = frontend.strip_prefix("docker.io/").unwrap_or(frontend);
+    let name = name.split([':', '@']).next().unwrap_or_default();
+    ["docker/dockerfile", "docker/dockerfile-upstream"].contains(&name)
+}
+
+fn leave_out(directory: &Path, below: &str, ignored: &Ignored) -> Result<(), Failure> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let path = format!("{below}{}", entry.file_name().to_string_lossy());
+        let is_directory = entry.file_type()?.is_dir();
+        if ignored.has(&path) && !(is_directory && ignored.takes_back()) {
+            berth_images::erase(&entry.path())?;
+        } else if is_directory {
+            leave_out(&entry.path(), &format!("{path}/"), ignored)?;
+            if ignored.has(&path) && fs::read_dir(entry.path())?.next().is_none() {
+                fs::remove_dir(entry.path())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Builder {
+    /// Makes every stage that is needed; `kept` gets the steps that are worth to be kept.
+    async fn make_all(&self, kept: &mut Vec<(String, Draft)>) -> Result<Made, Failure> {
+        let mut done = BTreeMap::new();
+        let mut number = 0;
+        let mut last = None;
+        for argument in &self.stages.arguments {
+            self.begin_step(&mut number, argument).await?;
+        }
+        for index in &self.stages.needed {
+            let stage = &self.stages.all[*index];
+            self.begin_step(&mut number, &stage.from).await?;
+            let base = self.base(&stage.base, &done, &stage.from).await?;
+            self.tell(BuildEvent::Became(base.draft.id())).await?;
+            let mut build = StageBuild::new(self, *index, base, &done, kept);
+            for trigger in build.triggers()? {
+                build.carry_out(&trigger).await?;
+            }
+            for instruction in &stage.instructions {
+                self.begin_step(&mut number, instruction).await?;
+                build.carry_out(instruction).await?;
+            }
+            if self.stages.needed.last() == Some(index)
+                && let Some(labels) = self.labels(&stage.from)
+            {
+                self.begin_step(&mut number, &labels).await?;
+                build.carry_out(&labels).await?;
+            }
+            let made = build.made();
+            done.insert(*index, made.clone());
+            last = Some(made);
+        }
+        last.ok_or(Failure::Stopping)
+    }
+
+    /// The labels of the request, as an instruction behind all others.
+    fn labels(&self, from: &Instruction) -> Option<Instruction> {
+        let quoted = |text: &str| {
+            let letters = text.chars().flat_map(|letter| {
+                let escaped = ['"', '$', self.stages.escape].contains(&letter);
+                escaped.then_some(self.stages.escape).into_iter().chain([letter])
+            });
+            format!("\"{}\"", letters.collect::<String>())
+        };
+        let labels = self.request.labels.iter();
+        let labels: Vec<String> = labels
+            .map(|(name, value)| format!("{}={}", quoted(name), quoted(value)))
+            .collect();
+        (!labels.is_empty()).then(|| Instruction {
+            keyword: Keyword::Label,
+            flags: Vec::new(),
+            arguments: labels.join(" "),
+            documents: Vec::new(),
+            line: from.line,
+        })
+    }
+
+    async fn begin_step(&self, number: &mut usize, instruction: &Instruction) -> Result<(), Failure> {
+        *number += 1;
+        let step = BuildEvent::Step {
+            number: *number,
+            total: self.steps,
+            text: instruction.to_string(),
+        };
+        self.tell(step).await
+    }
+
+    async fn tell(&self, event: BuildEvent) -> Result<(), Failure> {
+        tell_or_stop(&self.events, event).await
+    }
+
+    async fn base(
+        &self,
+        base: &Base,
+        done: &BTreeMap<usize, Made>,
+        from: &Instruction,
+    ) -> Result<Made, Failure> {
+        match base {
+            Base::Stage(index) => done.get(index).cloned().ok_or(Failure::Stopping),
+            Base::Scratch => {
+                let draft = self
+                    .engine
+                    .actions
+                    .with_images(|images| images.draft(None))
+                    .await?;
+                Ok(Made {
+                    draft,
+                    key: "scratch".to_owned(),
+                    arguments: Vec::new(),
+                })
+            }
+            Base::Image(name) => self.image(name, from).await,
+        }
+    }
+
+    /// An image that is taken from; it is pulled if it is not here.
+    async fn image(&self, name: &str, instruction: &Instruction) -> Result<Made, Failure> {
+        let name = match self.request.context(name) {
+            Some(NamedContext::Image(image)) => image,
+            Some(NamedContext::Folder(folder)) => return self.folder_as_image(folder).await,
+            None => name,
+        };
+        let images = self.engine.images();
+        let found = match images.find(name).await {
+            // Only names are known elsewhere.
+            Ok(image) if !self.request.pull || image.id == name => image,
+            _ => {
+                let pulled = self.pull(name).await;
+                pulled.map_err(|error| BuildFailure::of(&self.request.dockerfile, instruction, error))?;
+                images.find(name).await?
+            }
+        };
+        let id = found.id;
+        let own = id.clone();
+        let draft = self
+            .engine
+            .actions
+            .with_images(move |images| images.draft(Some(&own)));
+        Ok(Made {
+            draft: draft.await?,
+            key: id,
+            arguments: Vec::new(),
+        })
+    }
+
+    async fn pull(&self, name: &str) -> Result<(), Failure> {
+        let reference = berth_images::Reference::parse(name).map_err(berth_images::ImageError::from)?;
+        let credentials = self.request.credentials.iter();
+        let credentials = credentials
+            .filter(|(host, _)| {
+                berth_registry::login_key(host) == berth_registry::login_key(reference.registry())
+            })
+            .map(|(_, credentials)| credentials.clone())
+            .next();
+        let request = PullRequest {
+            reference: name.to_owned(),
+            credentials,
+            ..PullRequest::default()
+        };
+        let (sender, mut told) = mpsc::channel(PULL_EVENTS);
+        let images = self.engine.images();
+        let pulling = images.pull(request, sender);
+        let telling = async {
+            while let Some(event) = told.recv().await {
+                self.tell(BuildEvent::Pull(event)).await?;
+            }
+            Ok(())
+        };
+        let (pulled, told) = tokio::join!(pulling, telling);
+        pulled.and(told)
+    }
+
+    async fn finish(&self, made: &Made) -> Result<Image, Failure> {
+        let (draft, names) = (made.draft.clone(), self.request.names.clone());
+        let finished = self
+            .engine
+            .actions
+            .with_images(move |images| images.finish(&draft, &names));
+        finished.await
+    }
+
+    /// Empty directories and files that are needed until the end of the build.
+    fn place(&self, kind: &str) -> Result<PathBuf, Failure> {
+        let path = self
+            .place
+            .path()
+            .join(format!("{kind}-{}", crate::host::random::new_id()));
+        fs::create_dir(&path)?;
+        Ok(path)
+    }
+
+    fn file(&self) -> &str {
+        &self.request.dockerfile
+    }
+}

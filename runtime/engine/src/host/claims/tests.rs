@@ -1,0 +1,74 @@
+//! Whose directories and containers are.
+
+use std::time::UNIX_EPOCH;
+
+use super::*;
+
+fn container(id: &str) -> Adopted {
+    Adopted {
+        id: id.to_owned(),
+        pid: 7,
+        started_at: UNIX_EPOCH,
+        exit: None,
+        inside: None,
+    }
+}
+
+#[test]
+fn containers_of_other_data_are_told() {
+    let place = tempfile::tempdir().unwrap();
+    let at = |path: &str| place.path().join(path);
+    for path in ["keeper", "a/containers/one", "b/containers/two", "c"] {
+        fs::create_dir_all(at(path)).unwrap();
+    }
+    let owned = |data: &str, ids: &[&str]| {
+        let adopted: Vec<_> = ids.iter().map(|id| container(id)).collect();
+        match own(&at(data), &at("keeper"), &adopted) {
+            Err(EngineError::OthersContainer { id, path }) => Some((id, path)),
+            other => {
+                other.unwrap();
+                None
+            }
+        }
+    };
+    let owner = |data: &str| fs::write(at("keeper").join(OWNER), at(data).as_os_str().as_bytes()).unwrap();
+    // Nobody was there before.
+    assert_eq!(owned("a", &["one", "nobodys"]), None);
+    owner("a");
+    assert_eq!(owned("a", &["one"]), None);
+    assert_eq!(owned("b", &["nobodys", "one"]), Some(("one".to_owned(), at("a"))));
+    assert_eq!(owned("c", &["one"]), Some(("one".to_owned(), at("a"))));
+    // It ended before the other engine came.
+    assert_eq!(owned("b", &["two"]), None);
+    owner("b");
+    assert_eq!(owned("a", &["two"]), Some(("two".to_owned(), at("b"))));
+    let mut ended = container("two");
+    ended.exit = Some(berth_exec::Exit {
+        code: 0,
+        signal: None,
+        oom_killed: false,
+        finished_at: UNIX_EPOCH,
+    });
+    own(&at("a"), &at("keeper"), &[ended]).unwrap();
+}
+
+#[test]
+fn what_is_deleted_of_the_run_directory_comes_back() {
+    let place = tempfile::tempdir().unwrap();
+    let (data, run) = (place.path().join("data"), place.path().join("run"));
+    fs::create_dir(&data).unwrap();
+    let claims = Claims::take(DirectoryLock::take(&data).unwrap(), &run, &run.join("keeper")).unwrap();
+    let holdings = Holdings {
+        bridge: "b".to_owned(),
+        ..Holdings::default()
+    };
+    claims.write(&data, &holdings, &[]).unwrap();
+    assert!(!claims.renew().unwrap());
+    fs::remove_dir_all(&run).unwrap();
+    assert!(claims.renew().unwrap());
+    let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
+    assert_eq!((mode(&run), mode(&run.join("keeper"))), (0o755, 0o700));
+    let written = fs::read(run.join("keeper").join(HOLDINGS)).unwrap();
+    assert_eq!(serde_json::from_slice::<Holdings>(&written).unwrap(), holdings);
+    assert!(is_locked(&run.join("keeper")) && !claims.renew().unwrap());
+}

@@ -1,0 +1,336 @@
+//! Who takes the lines of a container elsewhere, the host's syslog or journal, and in which form.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::net::{TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use berth_wire::docker::Stream;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+
+use super::attributes::{chosen, tag};
+use crate::model::clock;
+use crate::model::container::Container;
+
+/// Where the journal takes entries.
+const JOURNAL: &str = "/run/systemd/journal/socket";
+/// Where the host's syslog is, the usual places first.
+const SYSLOG: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
+/// The port of a syslog elsewhere.
+const SYSLOG_PORT: &str = "514";
+/// How long a line may take on its way.
+const SEND_TIME: Duration = Duration::from_secs(5);
+
+/// How a line is told to be of the output or of errors.
+const INFO: u8 = 6;
+const ERROR: u8 = 3;
+
+/// Syslog's facilities by number.
+const FACILITIES: [&str; 24] = [
+    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "",
+    "", "", "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
+];
+const DAEMON: u8 = 3;
+
+/// Who takes the lines of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LogTarget {
+    destination: Destination,
+    tag: String,
+    /// Fields of each entry in the journal.
+    fields: Vec<(String, String)>,
+    facility: u8,
+    format: Format,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Destination {
+    Journal,
+    /// A socket of the host.
+    Unix(PathBuf),
+    Udp(String),
+    Tcp(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Format {
+    /// As programs of the host write it.
+    Local,
+    Rfc3164,
+    Rfc5424 {
+        micro: bool,
+    },
+}
+
+/// An open way there.
+#[derive(Debug)]
+pub(super) enum Connection {
+    Datagrams(UnixDatagram),
+    Stream(UnixStream),
+    Udp(UdpSocket),
+    Tcp(TcpStream),
+}
+
+impl LogTarget {
+    /// None where the lines stay here.
+    pub(crate) fn of(container: &Container) -> Option<LogTarget> {
+        let log = &container.host_config.log_config;
+        let option = |name: &str| log.config.get(name).map(String::as_str);
+        let tag = tag(container, option("tag").unwrap_or("{{.ID}}"));
+        let destination = match log.driver.as_str() {
+            "journald" => Destination::Journal,
+            "syslog" => address(option("syslog-address").unwrap_or_default()),
+            _ => return None,
+        };
+        let facility = option("syslog-facility").unwrap_or_default();
+        let number = FACILITIES
+            .iter()
+            .position(|name| !name.is_empty() && *name == facility);
+        let number = number.map_or_else(|| facility.parse().ok(), |place| u8::try_from(place).ok());
+        Some(LogTarget {
+            fields: fields(container, &tag),
+            destination,
+            tag,
+            facility: number.unwrap_or(DAEMON),
+            format: match option("syslog-format") {
+                Some("rfc3164") => Format::Rfc3164,
+                Some("rfc5424") => Format::Rfc5424 { micro: false },
+                Some("rfc5424micro") => Format::Rfc5424 { micro: true },
+                Some(_) | None => Format::Local,
+            },
+        })
+    }
+
+    /// The host's syslog at this socket.
+    #[cfg(test)]
+    pub(super) fn to_socket(path: PathBuf) -> Self {
+        Self {
+            destination: Destination::Unix(path),
+            tag: "web".to_owned(),
+            fields: Vec::new(),
+            facility: DAEMON,
+            format: Format::Local,
+        }
+    }
+
+    /// Whether somebody is there who takes lines.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let opened = self.open().map(drop);
+        opened.map_err(|error| match &self.destination {
+            Destination::Journal => "journald is not enabled on this host".to_owned(),
+            Destination::Unix(_) | Destination::Udp(_) | Destination::Tcp(_) => error.to_string(),
+        })
+    }
+
+    pub(super) fn open(&self) -> io::Result<Connection> {
+        let unix = |path: &Path| {
+            let socket = UnixDatagram::unbound()?;
+            match socket.connect(path) {
+                Ok(()) => {
+                    socket.set_write_timeout(Some(SEND_TIME))?;
+                    Ok(Connection::Datagrams(socket))
+                }
+                // It may want a stream.
+                Err(error) => UnixStream::connect(path)
+                    .map(Connection::Stream)
+                    .map_err(|_| error),
+            }
+        };
+        match &self.destination {
+            Destination::Journal => unix(Path::new(JOURNAL)),
+            Destination::Unix(path) => unix(path),
+            Destination::Udp(address) => {
+                let socket = UdpSocket::bind("[::]:0").or_else(|_| UdpSocket::bind("0.0.0.0:0"))?;
+                socket.connect(address)?;
+                Ok(Connection::Udp(socket))
+            }
+            Destination::Tcp(address) => {
+                let found = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+                let stream = TcpStream::connect_timeout(&found, SEND_TIME)?;
+                stream.set_write_timeout(Some(SEND_TIME))?;
+                Ok(Connection::Tcp(stream))
+            }
+        }
+    }
+
+    pub(super) fn message(&self, stream: Stream, time: i64, line: &str) -> Vec<u8> {
+        let severity = if stream == Stream::Stderr { ERROR } else { INFO };
+        if self.destination == Destination::Journal {
+            return self.entry(severity, time, line);
+        }
+        let priority = self.facility << 3 | severity;
+        let (tag, own) = (&self.tag, std::process::id());
+        let host = || {
+            let name = rustix::system::uname();
+            name.nodename().to_string_lossy().into_owned()
+        };
+        let mut text = match self.format {
+            Format::Local => format!("<{priority}>{} {tag}[{own}]: {line}", clock::render_stamp(time)),
+            Format::Rfc3164 => {
+                format!(
+                    "<{priority}>{} {} {tag}[{own}]: {line}",
+                    clock::render_stamp(time),
+                    host()
+                )
+            }
+            Format::Rfc5424 { micro } => {
+                let time = clock::render_zulu(time, micro);
+                format!("<{priority}>1 {time} {} {tag} {own} {tag} - {line}", host())
+            }
+        };
+        text.push('\n');
+        text.into_bytes()
+    }
+
+    /// An entry of the journal: a field a line, or its length and its bytes where it has lines itself.
+    fn entry(&self, severity: u8, time: i64, line: &str) -> Vec<u8> {
+        let mut entry = Vec::new();
+        let (severity, time) = (severity.to_string(), clock::render(time));
+        let own = [
+            ("MESSAGE", line),
+            ("PRIORITY", &severity),
+            ("SYSLOG_TIMESTAMP", &time),
+        ];
+        let known = self
+            .fields
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
+        for (name, value) in own.into_iter().chain(known) {
+            entry.extend_from_slice(name.as_bytes());
+            if value.contains('\n') {
+                entry.push(b'\n');
+                entry.extend_from_slice(&(value.len() as u64).to_le_bytes());
+            } else {
+                entry.push(b'=');
+            }
+            entry.extend_from_slice(value.as_bytes());
+            entry.push(b'\n');
+        }
+        entry
+    }
+}
+
+impl Connection {
+    /// Whether the other side has gone: the kernel would still take a line, and nobody get it.
+    pub(super) fn is_closed(&self) -> bool {
+        match self {
+            Connection::Datagrams(_) | Connection::Udp(_) => false,
+            Connection::Stream(stream) => has_ended(stream),
+            Connection::Tcp(stream) => has_ended(stream),
+        }
+    }
+
+    pub(super) fn send(&mut self, message: &[u8]) -> io::Result<()> {
+        match self {
+            Connection::Datagrams(socket) => socket.send(message).map(drop),
+            Connection::Udp(socket) => socket.send(message).map(drop),
+            Connection::Stream(stream) => stream.write_all(message),
+            Connection::Tcp(stream) => stream.write_all(message),
+        }
+    }
+}
+
+fn has_ended(stream: &impl AsFd) -> bool {
+    match recv(stream, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+        Ok((length, _)) => length == 0,
+        Err(error) => error != Errno::AGAIN,
+    }
+}
+
+fn address(text: &str) -> Destination {
+    let with_port = |rest: &str| {
+        if rest
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        {
+            rest.to_owned()
+        } else {
+            format!("{rest}:{SYSLOG_PORT}")
+        }
+    };
+    match text.split_once("://") {
+        Some(("udp", rest)) => Destination::Udp(with_port(rest)),
+        Some(("tcp", rest)) => Destination::Tcp(with_port(rest)),
+        Some((_, path)) => Destination::Unix(PathBuf::from(path)),
+        None => {
+            let found = SYSLOG.iter().find(|path| Path::new(path).exists());
+            Destination::Unix(PathBuf::from(found.unwrap_or(&SYSLOG[0])))
+        }
+    }
+}
+
+/// What the journal knows of a container, by the names that Docker gives it.
+fn fields(container: &Container, tag: &str) -> Vec<(String, String)> {
+    let short: String = container.id.chars().take(12).collect();
+    let own = [
+        ("CONTAINER_ID", short.as_str()),
+        ("CONTAINER_ID_FULL", &container.id),
+        ("CONTAINER_NAME", &container.name),
+        ("CONTAINER_TAG", tag),
+        ("IMAGE_NAME", &container.image),
+        ("SYSLOG_IDENTIFIER", tag),
+    ];
+    let mut fields: BTreeMap<String, String> = BTreeMap::new();
+    for (name, value) in chosen(container) {
+        let letter = |letter: char| {
+            if letter.is_ascii_alphanumeric() {
+                letter
+            } else {
+                '_'
+            }
+        };
+        let name: String = name.to_uppercase().chars().map(letter).collect();
+        fields.insert(name.trim_start_matches('_').to_owned(), value);
+    }
+    fields.remove("");
+    for (name, value) in own {
+        fields.insert(name.to_owned(), value.to_owned());
+    }
+    fields.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_of_syslog() {
+        for (text, wanted) in [
+            ("udp://h:1", Destination::Udp("h:1".to_owned())),
+            ("tcp://h", Destination::Tcp("h:514".to_owned())),
+            ("unix:///dev/x", Destination::Unix(PathBuf::from("/dev/x"))),
+        ] {
+            assert_eq!(address(text), wanted);
+        }
+        assert!(matches!(address(""), Destination::Unix(_)));
+    }
+
+    #[test]
+    fn what_is_written() {
+        let mut target = LogTarget {
+            destination: Destination::Udp(String::new()),
+            tag: "web".to_owned(),
+            fields: vec![("CONTAINER_NAME".to_owned(), "web".to_owned())],
+            facility: 16,
+            format: Format::Local,
+        };
+        let own = std::process::id();
+        let text = |target: &LogTarget, line: &str| {
+            String::from_utf8(target.message(Stream::Stderr, 0, line)).expect("text")
+        };
+        assert_eq!(
+            text(&target, "a b"),
+            format!("<131>Jan  1 00:00:00 web[{own}]: a b\n")
+        );
+        target.format = Format::Rfc5424 { micro: true };
+        assert!(text(&target, "a b").starts_with("<131>1 1970-01-01T00:00:00.000000Z "));
+        target.destination = Destination::Journal;
+        assert!(text(&target, "a").starts_with("MESSAGE=a\nPRIORITY=3\n"));
+        let lines = target.message(Stream::Stdout, 0, "a\nb");
+        assert!(lines.starts_with(b"MESSAGE\n\x03\0\0\0\0\0\0\0a\nb\n"));
+    }
+}

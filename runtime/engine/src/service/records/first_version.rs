@@ -1,0 +1,84 @@
+//! Records of version 1: a sled database, which is read once and then removed.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::line::{Key, Kind};
+use crate::model::error::RecordError;
+
+/// The end of the name of a snapshot that is not finished. An end in the middle, or a full disk, leaves one, and sled takes it
+/// for its newest.
+const UNFINISHED: &str = "generating";
+
+/// Memory for sled's pages.
+const CACHE: u64 = 4 * 1024 * 1024;
+
+/// Where the database is.
+pub(super) fn directory(data_dir: &Path) -> PathBuf {
+    data_dir.join("records")
+}
+
+/// Room that was kept for a full disk.
+fn reserve(data_dir: &Path) -> PathBuf {
+    data_dir.join("reserve")
+}
+
+/// All records.
+pub(super) fn read(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> {
+    let directory = directory(data_dir);
+    if !directory.exists() {
+        return Ok(Vec::new());
+    }
+    let found = match read_database(&directory) {
+        Err(error) if is_full(&error) && fs::remove_file(reserve(data_dir)).is_ok() => {
+            read_database(&directory)
+        }
+        found => found,
+    };
+    found.map_err(|source| RecordError::Old {
+        path: directory,
+        source,
+    })
+}
+
+fn read_database(directory: &Path) -> sled::Result<Vec<(Key, Vec<u8>)>> {
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|end| end == UNFINISHED) {
+            fs::remove_file(path)?;
+        }
+    }
+    let database = sled::Config::new()
+        .path(directory)
+        .cache_capacity(CACHE)
+        .flush_every_ms(None)
+        .open()?;
+    let mut found = Vec::new();
+    for (tree, kind) in [("containers", Kind::Container), ("networks", Kind::Network)] {
+        for record in database.open_tree(tree)?.iter() {
+            let (id, document) = record?;
+            let id = String::from_utf8_lossy(&id).into_owned();
+            found.push(((kind, id), document.to_vec()));
+        }
+    }
+    Ok(found)
+}
+
+fn is_full(error: &sled::Error) -> bool {
+    matches!(error, sled::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull)
+}
+
+/// Removes what is left of them when all records are in the journal.
+pub(super) fn remove(data_dir: &Path) {
+    let (directory, reserve) = (directory(data_dir), reserve(data_dir));
+    let removed = [fs::remove_dir_all(&directory), fs::remove_file(&reserve)];
+    for (path, removed) in [&directory, &reserve].into_iter().zip(removed) {
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(path = %path.display(), %error, "unused files stay until the next start of the engine");
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+}

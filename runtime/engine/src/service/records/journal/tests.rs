@@ -1,0 +1,188 @@
+//! The journal after restarts, power cuts and errors of the disk.
+
+use std::fs;
+
+use super::*;
+
+/// What the disk takes or loses at once.
+const PAGE: usize = 4096;
+
+fn key(id: u32) -> Key {
+    (Kind::Container, id.to_string())
+}
+
+fn texts(journal: &Journal) -> Vec<(String, String)> {
+    let all = journal.all(Kind::Container).unwrap().into_iter();
+    all.map(|(id, document)| (id, String::from_utf8(document).unwrap()))
+        .collect()
+}
+
+#[test]
+fn records_outlive_the_engine_in_every_generation() {
+    /// Enough of this length for several generations.
+    const CHANGES: u32 = 700;
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("journal");
+    let mut journal = Journal::open(&directory).unwrap();
+    let long = "x".repeat(10_000);
+    for change in 0..CHANGES {
+        let document = format!("{change}{long}").into_bytes();
+        journal.write(key(change % 5), Some(document)).unwrap();
+        if change % 7 == 0 {
+            journal.write(key(3), None).unwrap();
+        }
+    }
+    assert!(journal.generation > 3, "{}", journal.generation);
+    journal.write(key(2), None).unwrap();
+    let there = texts(&journal);
+    let numbers: Vec<&str> = there.iter().map(|(_, text)| text.trim_matches('x')).collect();
+    assert_eq!(numbers, ["695", "696", "698", "699"]);
+    for _ in 0..3 {
+        // Killed, without a flush.
+        drop(journal);
+        journal = Journal::open(&directory).unwrap();
+        assert_eq!(texts(&journal), there);
+        assert!(journal.has(&key(0)) && !journal.has(&key(2)));
+    }
+    assert_eq!(journal.capacity, CAPACITY);
+}
+
+/// What a power cut leaves of a file: of each page either what was there at the last flush, or what has been written since.
+fn cut(synced: &[u8], written: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
+    let mut left = written.to_vec();
+    for (new, old) in left.chunks_mut(PAGE).zip(synced.chunks(PAGE)) {
+        if random.bool() {
+            new.copy_from_slice(old);
+        }
+    }
+    left
+}
+
+#[test]
+fn what_was_flushed_is_there_after_any_power_cut() {
+    /// Cuts, and changes between two at most.
+    const CUTS: u64 = 60;
+    const CHANGES: u32 = 40;
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("journal");
+    let disk = || NAMES.map(|name| fs::read(directory.join(name)).unwrap());
+    let mut journal = Journal::open(&directory).unwrap();
+    let mut last: BTreeMap<u32, Option<u64>> = BTreeMap::new();
+    for seed in 0..CUTS {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut change = |journal: &mut Journal, number: u64| {
+            let id = random.u32(..8);
+            let document = random.u8(..4) > 0;
+            let text = format!("{number} {}", "y".repeat(random.usize(..20_000)));
+            journal
+                .write(key(id), document.then(|| text.into_bytes()))
+                .unwrap();
+            (id, document.then_some(number))
+        };
+        for number in 0..CHANGES {
+            let (id, document) = change(&mut journal, seed * 1000 + u64::from(number));
+            last.insert(id, document);
+        }
+        journal.sync().unwrap();
+        let (synced, generation) = (disk(), journal.generation);
+        let mut later: BTreeMap<u32, Vec<Option<u64>>> = BTreeMap::new();
+        for number in 0..CHANGES {
+            let (id, document) = change(&mut journal, seed * 1000 + 500 + u64::from(number));
+            later.entry(id).or_default().push(document);
+            if journal.generation > generation {
+                break;
+            }
+        }
+        let written = disk();
+        drop(journal);
+        for ((name, synced), written) in NAMES.iter().zip(&synced).zip(&written) {
+            fs::write(directory.join(name), cut(synced, written, &mut random)).unwrap();
+        }
+        journal = Journal::open(&directory).unwrap();
+        for id in 0..8 {
+            let found = journal.has(&key(id)).then(|| journal.document(&key(id)).unwrap());
+            let found = found.map(|text| {
+                let text = String::from_utf8(text).unwrap();
+                text.split(' ').next().unwrap().parse::<u64>().unwrap()
+            });
+            let flushed = last.get(&id).copied().flatten();
+            let later = later.get(&id).map_or(&[][..], Vec::as_slice);
+            assert!(
+                found == flushed || later.contains(&found),
+                "seed {seed}, record {id}: {found:?} instead of {flushed:?} or one of {later:?}"
+            );
+            last.insert(id, found);
+        }
+    }
+}
+
+#[test]
+fn what_has_happened_is_written_when_the_disk_works_again() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("journal");
+    let mut journal = Journal::open(&directory).unwrap();
+    journal.write(key(1), Some(b"1".to_vec())).unwrap();
+    journal.write(key(2), Some(b"2".to_vec())).unwrap();
+    journal.sync().unwrap();
+    let readable = || NAMES.map(|name| File::open(directory.join(name)).unwrap());
+    let working = std::mem::replace(&mut journal.files, readable());
+    let refused = journal.offer(key(3), b"a wish".to_vec());
+    assert!(
+        matches!(&refused, Err(RecordError::Journal { path, .. }) if path.starts_with(&directory)),
+        "{refused:?}"
+    );
+    journal.write(key(1), Some(b"4".to_vec())).unwrap_err();
+    journal.write(key(2), None).unwrap_err();
+    journal.sync().unwrap_err();
+    assert!(!journal.has(&key(3)));
+    journal.files = working;
+    journal.sync().unwrap();
+    let there = [("1".to_owned(), "4".to_owned())];
+    assert_eq!(texts(&journal), there);
+    drop(journal);
+    assert_eq!(texts(&Journal::open(&directory).unwrap()), there);
+}
+
+#[test]
+fn both_files_grow_before_half_of_one_is_in_use() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("journal");
+    let mut journal = Journal::open(&directory).unwrap();
+    let length = usize::try_from(CAPACITY / 5).unwrap();
+    for id in 0..2 {
+        journal.offer(key(id), vec![b'x'; length]).unwrap();
+    }
+    assert_eq!(journal.capacity, CAPACITY);
+    // A record that is there may take more than a new one.
+    journal.offer(key(0), vec![b'y'; length]).unwrap();
+    assert_eq!(journal.capacity, CAPACITY);
+    journal.offer(key(2), vec![b'x'; length]).unwrap();
+    assert_eq!(journal.capacity, CAPACITY * 2);
+    for name in NAMES {
+        assert_eq!(fs::metadata(directory.join(name)).unwrap().len(), CAPACITY * 2);
+    }
+    drop(journal);
+    let journal = Journal::open(&directory).unwrap();
+    assert_eq!(texts(&journal).len(), 3);
+    assert!(texts(&journal)[0].1.starts_with('y'));
+}
+
+#[test]
+fn damage_costs_one_change_of_one_record() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("journal");
+    let mut journal = Journal::open(&directory).unwrap();
+    for (id, text) in [(1, "old"), (2, "two"), (1, "new"), (3, "three")] {
+        journal.write(key(id), Some(text.into())).unwrap();
+        journal.sync().unwrap();
+    }
+    let path = journal.path();
+    drop(journal);
+    let mut bytes = fs::read(&path).unwrap();
+    let place = bytes.windows(3).position(|word| word == b"new").unwrap();
+    bytes[place] = b'N';
+    fs::write(&path, bytes).unwrap();
+    let texts = texts(&Journal::open(&directory).unwrap());
+    let texts: Vec<&str> = texts.iter().map(|(_, text)| text.as_str()).collect();
+    assert_eq!(texts, ["old", "two", "three"]);
+}

@@ -1,0 +1,124 @@
+//! One line of the journal: its checksum, the generation that it belongs to, how much before it is on the disk, and a record.
+
+use std::fmt;
+
+/// Digits of the checksum.
+const CHECKSUM: usize = 8;
+
+/// What a record is of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Container,
+    Network,
+}
+
+/// Which record.
+pub(super) type Key = (Kind, String);
+
+/// What a line says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Entry<'a> {
+    /// A generation begins.
+    Begin,
+    /// A record is this document from here on, or is gone.
+    Record(Key, Option<&'a [u8]>),
+}
+
+/// A line that is whole.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Line<'a> {
+    pub(super) generation: u64,
+    /// So many bytes of the file were on the disk when it was written; 0 while all records are being written anew.
+    pub(super) synced: u64,
+    pub(super) entry: Entry<'a>,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Container => "container",
+            Self::Network => "network",
+        })
+    }
+}
+
+impl<'a> Line<'a> {
+    /// With the line feed at its end. Documents have none in them.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let numbers = format!("{} {}", self.generation, self.synced);
+        let (words, document) = match &self.entry {
+            Entry::Begin => (format!("{numbers} begin"), None),
+            Entry::Record((kind, id), document) => (format!("{numbers} {kind} {id}"), *document),
+        };
+        let mut text = words.into_bytes();
+        if let Some(document) = document {
+            text.push(b' ');
+            text.extend_from_slice(document);
+        }
+        let mut line = format!("{:0CHECKSUM$x} ", crc32c::crc32c(&text)).into_bytes();
+        line.append(&mut text);
+        line.push(b'\n');
+        line
+    }
+
+    /// None for what is no line, or not whole.
+    pub(super) fn decode(line: &'a [u8]) -> Option<Self> {
+        let (checksum, text) = line.strip_suffix(b"\n")?.split_at_checked(CHECKSUM)?;
+        let text = text.strip_prefix(b" ")?;
+        let checksum = u32::from_str_radix(std::str::from_utf8(checksum).ok()?, 16).ok()?;
+        if crc32c::crc32c(text) != checksum {
+            return None;
+        }
+        let mut words = text.splitn(5, |byte| *byte == b' ');
+        let mut word = || std::str::from_utf8(words.next()?).ok();
+        let (generation, synced) = (word()?.parse().ok()?, word()?.parse().ok()?);
+        let kind = match word()? {
+            "begin" => None,
+            "container" => Some(Kind::Container),
+            "network" => Some(Kind::Network),
+            _ => return None,
+        };
+        let entry = match kind {
+            None => Entry::Begin,
+            Some(kind) => {
+                let id = word()?.to_owned();
+                Entry::Record((kind, id), words.next())
+            }
+        };
+        Some(Self {
+            generation,
+            synced,
+            entry,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_read_as_they_were_written_or_not_at_all() {
+        let key = || (Kind::Container, "ab12".to_owned());
+        for entry in [
+            Entry::Begin,
+            Entry::Record(key(), Some(br#"{"Cmd":["a b"]}"#)),
+            Entry::Record((Kind::Network, "c".to_owned()), None),
+        ] {
+            let line = Line {
+                generation: 7,
+                synced: 4096,
+                entry,
+            };
+            let bytes = line.encode();
+            assert_eq!(Line::decode(&bytes), Some(line));
+            for place in 0..bytes.len() {
+                assert_eq!(Line::decode(&bytes[..place]), None, "cut at {place}");
+                let mut wrong = bytes.clone();
+                wrong[place] ^= 1;
+                assert_eq!(Line::decode(&wrong), None, "wrong at {place}");
+            }
+        }
+        assert_eq!(Line::decode(&[0; 64]), None);
+    }
+}

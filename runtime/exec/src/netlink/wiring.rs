@@ -1,0 +1,79 @@
+//! What is plugged into what on the host, as it is now, and how containers come back to a bridge that was made anew.
+
+use std::collections::BTreeMap;
+
+use super::error::NetworkError;
+use super::inside::ready_port;
+use super::route::{self, Link, LinkAddress};
+use super::socket::{Family, Socket};
+use super::{BridgeConfig, Endpoint, bridged_packets_are_translated};
+
+/// The host's interfaces at one moment.
+pub(crate) struct Wiring {
+    host: Socket,
+    links: BTreeMap<String, Link>,
+    addresses: Vec<LinkAddress>,
+}
+
+/// Where the host's end of a container's pair is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// In its bridge, or there is no such bridge.
+    Settled,
+    /// In no bridge, or in another one.
+    Loose(u32),
+    /// Nowhere.
+    Missing,
+}
+
+impl Wiring {
+    /// Reads all of them.
+    pub(crate) fn read() -> Result<Self, NetworkError> {
+        let failed = || NetworkError::kernel("listing the interfaces of the host");
+        let mut host = Socket::open(Family::Route).map_err(failed())?;
+        let links = route::links(&mut host).map_err(failed())?;
+        Ok(Self {
+            links: links.into_iter().map(|link| (link.name.clone(), link)).collect(),
+            addresses: route::addresses(&mut host).map_err(failed())?,
+            host,
+        })
+    }
+
+    /// Whether there is an interface of this name.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.links.contains_key(name)
+    }
+
+    /// Whether a bridge is there, is up and has its address.
+    pub(crate) fn serves(&self, bridge: &BridgeConfig) -> bool {
+        let link = self.links.get(&bridge.name).filter(|link| link.is_up);
+        link.is_some_and(|link| {
+            let mut own = self.addresses.iter().filter(|found| found.index == link.index);
+            own.any(|found| found.address == bridge.address)
+        })
+    }
+
+    /// Where a container's place is.
+    pub(crate) fn port(&self, endpoint: &Endpoint) -> Port {
+        let Some(bridge) = self.links.get(&endpoint.bridge) else {
+            return Port::Settled;
+        };
+        match self.links.get(&endpoint.host_interface) {
+            None => Port::Missing,
+            Some(port) if port.master == Some(bridge.index) => Port::Settled,
+            Some(port) => Port::Loose(port.index),
+        }
+    }
+
+    /// Makes an interface a port of its bridge again. What is in the container has stayed as it was.
+    pub(crate) fn plug(&mut self, port: u32, endpoint: &Endpoint) -> Result<(), NetworkError> {
+        let name = &endpoint.host_interface;
+        let failed = || NetworkError::kernel(format!("plugging {name:?} into its bridge"));
+        let Some(bridge) = self.links.get(&endpoint.bridge) else {
+            return Ok(());
+        };
+        route::enslave(&mut self.host, port, bridge.index).map_err(failed())?;
+        let hairpin = bridged_packets_are_translated()?;
+        ready_port(&mut self.host, port, endpoint, hairpin)
+    }
+}

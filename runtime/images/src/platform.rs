@@ -1,0 +1,117 @@
+//! Platforms as people write them: `linux/amd64`, `linux/x86_64`, `aarch64`, `linux/arm/v7`. Pure.
+
+use berth_wire::oci::Platform;
+
+use crate::store::architecture;
+
+/// Systems that a single word may mean; any other word is a processor.
+const SYSTEMS: [&str; 18] = [
+    "aix",
+    "android",
+    "darwin",
+    "dragonfly",
+    "freebsd",
+    "hurd",
+    "illumos",
+    "ios",
+    "js",
+    "linux",
+    "macos",
+    "nacl",
+    "netbsd",
+    "openbsd",
+    "plan9",
+    "solaris",
+    "windows",
+    "zos",
+];
+
+/// The platform that a text means, in the spelling of OCI; nothing means this machine's.
+#[must_use]
+pub fn platform(text: &str) -> Option<Platform> {
+    let text = text.to_ascii_lowercase();
+    let mut parts = text.split('/');
+    let (first, second, variant, rest) = (parts.next()?, parts.next(), parts.next(), parts.next());
+    let is_word = |part: &str| {
+        let mut letters = part.bytes();
+        letters.all(|letter| letter.is_ascii_alphanumeric() || b"_-.".contains(&letter))
+    };
+    let is_whole = text.is_empty() || text.split('/').all(|part| !part.is_empty() && is_word(part));
+    if rest.is_some() || !is_whole {
+        return None;
+    }
+    let (os, processor) = match second {
+        Some(processor) => (first, processor),
+        None if first.is_empty() => ("linux", architecture()),
+        None if SYSTEMS.contains(&first) => (first, architecture()),
+        None => ("linux", first),
+    };
+    let (architecture, variant) = normal(processor, variant.unwrap_or_default());
+    Some(Platform {
+        architecture: architecture.to_owned(),
+        os: if os == "macos" { "darwin" } else { os }.to_owned(),
+        variant,
+    })
+}
+
+/// Whether images for the platform that a text means run here. A variant says how new the processor is; ours runs all that images
+/// have.
+#[must_use]
+pub fn is_own_platform(text: &str) -> bool {
+    platform(text).is_some_and(|found| found.os == "linux" && found.architecture == architecture())
+}
+
+/// The names that OCI has for a processor and its variant, as containerd finds them.
+fn normal<'a>(processor: &'a str, variant: &str) -> (&'a str, String) {
+    let (processor, variant) = match (processor, variant) {
+        ("i386", _) => ("386", ""),
+        ("x86_64" | "x86-64" | "amd64", "v1") => ("amd64", ""),
+        ("x86_64" | "x86-64", variant) => ("amd64", variant),
+        ("aarch64" | "arm64", "8" | "v8") => ("arm64", ""),
+        ("aarch64", variant) => ("arm64", variant),
+        ("armhf", _) | ("arm", "" | "7") => ("arm", "v7"),
+        ("armel", _) | ("arm", "6") => ("arm", "v6"),
+        ("arm", "5") => ("arm", "v5"),
+        ("arm", "8") => ("arm", "v8"),
+        other => other,
+    };
+    (processor, variant.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_spellings_of_a_platform() {
+        let own = format!("linux/{}", architecture());
+        for (text, wanted) in [
+            ("", own.as_str()),
+            ("linux", &own),
+            ("linux/x86_64", "linux/amd64"),
+            ("Linux/X86-64", "linux/amd64"),
+            ("linux/amd64/v1", "linux/amd64"),
+            ("linux/amd64/v3", "linux/amd64/v3"),
+            ("amd64", "linux/amd64"),
+            ("aarch64", "linux/arm64"),
+            ("linux/arm64/v8", "linux/arm64"),
+            ("linux/armhf", "linux/arm/v7"),
+            ("linux/armel", "linux/arm/v6"),
+            ("linux/arm", "linux/arm/v7"),
+            ("linux/arm/6", "linux/arm/v6"),
+            ("linux/i386", "linux/386"),
+            ("s390x", "linux/s390x"),
+            ("macos/arm64", "darwin/arm64"),
+        ] {
+            let found = platform(text).expect(text);
+            let parts = [found.os, found.architecture, found.variant];
+            let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+            assert_eq!(parts.join("/"), wanted, "{text}");
+        }
+        for wrong in ["linux/", "/amd64", "linux/*", "linux/a/b/c", "a b", "/"] {
+            assert_eq!(platform(wrong), None, "{wrong}");
+        }
+        assert!(is_own_platform(&own) && is_own_platform(&format!("{own}/v2")));
+        assert!(!is_own_platform("windows") && !is_own_platform("linux/s390x/x/y"));
+    }
+}

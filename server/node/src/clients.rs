@@ -1,0 +1,110 @@
+//! The ports for clients. This file has the whole URL surface on one screen.
+//!
+//! ```text
+//!   listener ──► connection ──► direct ─────► v2::keys      plain requests of keys, in a loop of our own
+//!                     ├───────► hyper ──────► routes ──► v2, pages
+//!                     └───────► live                        answers that stay open
+//! ```
+
+mod connection;
+mod direct;
+#[cfg(test)]
+mod fuzz;
+mod listener;
+mod live;
+mod v3;
+
+pub(crate) use listener::Serving;
+
+use crate::listen::BoundListener;
+use crate::pages::{backup, debug, health, hosts, log_level, metrics, ui, version};
+use crate::tls::Tls;
+use crate::v2::{App, auth, error, leader, lock, members, stats};
+use axum::Router;
+use axum::routing::any;
+use connection::PortService;
+use std::sync::Arc;
+
+/// Everything but `/v2/keys`, which `PortService` hands to [`keys::answer`] without going through a router, as it is the path
+/// that has to be fast, and `/berth/transaction`, which goes to [`transaction::answer`] since it reads its body as that does.
+/// Methods are refused by the handlers, with etcd's words.
+fn routes(app: Arc<App>) -> Router {
+    Router::new()
+        .route("/v2/members", any(members::members))
+        .route("/v2/members/", any(members::members))
+        .route("/v2/members/{*rest}", any(members::member))
+        .route("/v2/machines", any(members::machines))
+        .route("/v2/auth/users", any(auth::api::users))
+        .route("/v2/auth/users/", any(auth::api::users))
+        .route("/v2/auth/users/{*rest}", any(auth::api::users))
+        .route("/v2/auth/roles", any(auth::api::roles))
+        .route("/v2/auth/roles/", any(auth::api::roles))
+        .route("/v2/auth/roles/{*rest}", any(auth::api::roles))
+        .route("/v2/auth/enable", any(auth::api::enable))
+        .route("/v2/stats/self", any(stats::own))
+        .route("/v2/stats/leader", any(stats::leader))
+        .route("/v2/stats/store", any(stats::store))
+        .route("/version", any(version::version))
+        .route("/health", any(health::health))
+        .route("/metrics", any(metrics::metrics))
+        .route("/debug/vars", any(debug::vars))
+        .route("/berth/backup", any(backup::backup))
+        .route("/berth/members", any(members::standings))
+        .route("/berth/hosts", any(hosts::hosts))
+        .route("/berth/hosts/{*path}", any(hosts::page))
+        .route("/config/local/log", any(log_level::log_level))
+        .route("/ui", any(ui::page))
+        .route("/ui/", any(ui::with_slash))
+        .route("/ui/{name}", any(ui::file))
+        .route("/mod/v2/lock/{*name}", any(lock::lock))
+        .route("/mod/v2/leader/{*name}", any(leader::leader))
+        .fallback(error::page_not_found)
+        .with_state(app)
+}
+
+/// Connections to the addresses for figures. They come beside those of clients, out of the descriptors that these leave to the
+/// member; monitoring needs a few, and more wait.
+const MAX_FIGURES: usize = 64;
+
+/// What is served where only figures are asked for.
+fn figures(app: Arc<App>) -> Router {
+    Router::new()
+        .route("/health", any(health::health))
+        .route("/metrics", any(metrics::metrics))
+        .fallback(error::page_not_found)
+        .with_state(app)
+}
+
+/// Serves `/metrics` and `/health` until it is told to end.
+pub(crate) fn serve_figures(
+    listeners: Vec<BoundListener>,
+    tls: Option<&Arc<Tls>>,
+    app: &Arc<App>,
+) -> Serving {
+    let shared = Arc::clone(&app.handle.shared);
+    let port_service = PortService::figures(figures(Arc::clone(app)));
+    listener::serve(
+        listeners,
+        tls,
+        port_service,
+        shared,
+        app.handle.clock,
+        MAX_FIGURES,
+    )
+}
+
+/// Serves clients until it is told to end.
+pub(crate) fn serve_clients(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: Arc<App>) -> Serving {
+    let shared = Arc::clone(&app.handle.shared);
+    let clock = app.handle.clock;
+    let routes = routes(Arc::clone(&app));
+    let most = shared.limits.connections;
+    listener::serve(
+        listeners,
+        tls,
+        PortService::clients(app, routes),
+        shared,
+        clock,
+        most,
+    )
+}

@@ -1,0 +1,211 @@
+//! `/ui`: a page for people. Its files are a part of the program; what it shows, it asks for as any client does.
+
+use crate::v2::error::{self, Refused, allow};
+use axum::extract::Path;
+use axum::response::{IntoResponse as _, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+
+const HTML: &str = "text/html; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const STYLE: &str = "text/css; charset=utf-8";
+const DRAWING: &str = "image/svg+xml";
+
+/// Nothing comes from elsewhere, no text becomes a script or markup, and no other page may hold this one in a frame.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// A file of the page.
+struct File {
+    name: &'static str,
+    kind: &'static str,
+    text: &'static str,
+}
+
+macro_rules! files {
+    ($($name:literal $kind:expr,)*) => {
+        [$(File { name: $name, kind: $kind, text: include_str!(concat!("ui/", $name)) }),*]
+    };
+}
+
+const PAGE: File = File {
+    name: "",
+    kind: HTML,
+    text: include_str!("ui/page.html"),
+};
+
+/// What the page loads.
+const FILES: &[File] = &files! {
+    "api.js" SCRIPT,
+    "catalog.js" SCRIPT,
+    "copy.js" SCRIPT,
+    "dialog.js" SCRIPT,
+    "dom.js" SCRIPT,
+    "editor.js" SCRIPT,
+    "empty.js" SCRIPT,
+    "finder.js" SCRIPT,
+    "follow.js" SCRIPT,
+    "format.js" SCRIPT,
+    "groups.js" SCRIPT,
+    "help.js" SCRIPT,
+    "hosts.js" SCRIPT,
+    "icon.svg" DRAWING,
+    "instance.js" SCRIPT,
+    "keys.js" SCRIPT,
+    "lifetime.js" SCRIPT,
+    "live.js" SCRIPT,
+    "main.js" SCRIPT,
+    "members.js" SCRIPT,
+    "new-key.js" SCRIPT,
+    "panel.js" SCRIPT,
+    "route.js" SCRIPT,
+    "style.css" STYLE,
+    "tree.js" SCRIPT,
+    "trouble.js" SCRIPT,
+    "unchanged.js" SCRIPT,
+    "value.js" SCRIPT,
+};
+
+/// The page. It names its files relative to this path, so that it also works below a prefix of somebody's proxy.
+pub(crate) async fn page(method: Method, headers: HeaderMap) -> Result<Response, Refused> {
+    allow(&method, "GET,HEAD")?;
+    Ok(PAGE.answer(&headers))
+}
+
+/// With a slash behind it the path has other neighbours.
+pub(crate) async fn with_slash(method: Method, uri: Uri) -> Response {
+    error::elsewhere("../ui", uri.query(), &method).map(axum::body::Body::new)
+}
+
+/// A file of the page.
+pub(crate) async fn file(
+    Path(name): Path<String>,
+    method: Method,
+    headers: HeaderMap,
+) -> Result<Response, Refused> {
+    let Some(file) = FILES.iter().find(|file| file.name == name) else {
+        return Ok(error::page_not_found().await);
+    };
+    allow(&method, "GET,HEAD")?;
+    Ok(file.answer(&headers))
+}
+
+impl File {
+    /// Changes when the file does.
+    fn tag(&self) -> String {
+        format!(
+            "\"{:08x}-{:x}\"",
+            crc32c::crc32c(self.text.as_bytes()),
+            self.text.len()
+        )
+    }
+
+    /// The file, or that the browser has it. Browsers ask each time: after an upgrade all files are of the new version.
+    fn answer(&self, request: &HeaderMap) -> Response {
+        let tag = self.tag();
+        let known = request.get_all(header::IF_NONE_MATCH).iter();
+        let mut known = known
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(','));
+        let has = known.any(|one| matches!(one.trim(), "*") || one.trim().trim_start_matches("W/") == tag);
+        let fixed = [
+            (header::CONTENT_TYPE, self.kind),
+            (header::CACHE_CONTROL, "no-cache"),
+            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+            (
+                HeaderName::from_static("cross-origin-resource-policy"),
+                "same-origin",
+            ),
+        ];
+        let fixed = fixed.map(|(name, value)| (name, HeaderValue::from_static(value)));
+        let tag = [(header::ETAG, tag)];
+        if has {
+            (StatusCode::NOT_MODIFIED, fixed, tag).into_response()
+        } else {
+            (fixed, tag, self.text).into_response()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FILES, File, PAGE, SCRIPT};
+    use http::{HeaderMap, HeaderValue, StatusCode, header};
+
+    fn scripts() -> impl Iterator<Item = &'static File> {
+        FILES.iter().filter(|file| file.kind == SCRIPT)
+    }
+
+    #[test]
+    fn all_that_is_named_is_served() {
+        let is_served = |name: &str| FILES.iter().any(|file| file.name == name);
+        let mut imports = 0;
+        for file in scripts() {
+            for name in file
+                .text
+                .split("from './")
+                .skip(1)
+                .filter_map(|rest| rest.split('\'').next())
+            {
+                assert!(is_served(name), "{}: {name}", file.name);
+                imports += 1;
+            }
+        }
+        assert!(imports > FILES.len(), "only {imports} imports were found");
+        let named: Vec<&str> = PAGE
+            .text
+            .split("\"ui/")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next())
+            .collect();
+        assert!(
+            named.len() >= 3 && named.iter().all(|name| is_served(name)),
+            "{named:?}"
+        );
+    }
+
+    #[test]
+    fn nothing_makes_markup_of_text() {
+        let ways = [
+            "innerHTML",
+            "outerHTML",
+            "insertAdjacentHTML",
+            "document.write",
+            "eval(",
+            "localStorage",
+        ];
+        for file in scripts() {
+            assert!(
+                file.text.starts_with("// "),
+                "{} does not say what it is for",
+                file.name
+            );
+            for way in ways {
+                assert!(!file.text.contains(way), "{}: {way}", file.name);
+            }
+        }
+    }
+
+    #[test]
+    fn who_has_a_file_is_not_sent_it_again() {
+        let asked = |known: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(
+                header::IF_NONE_MATCH,
+                HeaderValue::from_str(known).expect("a header"),
+            );
+            PAGE.answer(&headers).status()
+        };
+        let tag = PAGE.tag();
+        for (known, status) in [
+            (tag.clone(), StatusCode::NOT_MODIFIED),
+            (format!("\"a\", W/{tag}"), StatusCode::NOT_MODIFIED),
+            ("*".to_owned(), StatusCode::NOT_MODIFIED),
+            ("\"a\"".to_owned(), StatusCode::OK),
+        ] {
+            assert_eq!(asked(&known), status, "{known}");
+        }
+        assert!(FILES.iter().all(|file| file.tag() != tag));
+    }
+}

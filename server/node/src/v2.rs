@@ -1,0 +1,87 @@
+//! etcd's v2 API: keys, members, users, statistics, and the modules for locks and leaders.
+
+pub(crate) mod auth;
+pub(crate) mod body;
+pub(crate) mod error;
+pub(crate) mod hosts_key;
+pub(crate) mod keys;
+pub(crate) mod keys_parse;
+pub(crate) mod leader;
+pub(crate) mod lock;
+pub(crate) mod members;
+pub(crate) mod stats;
+pub(crate) mod transaction;
+pub(crate) mod watch;
+
+pub(crate) use keys::X_ETCD_CLUSTER_ID;
+
+use crate::backup::MAX_BACKUPS;
+use crate::config::{HostPages, NodeConfig, SetLogLevel};
+use crate::handle::Handle;
+use crate::http::cors::Cors;
+use crate::http::hosts::Hosts;
+use crate::keys_render;
+use berth_tls::CertificateEnd;
+use berth_wire::prometheus::Page;
+use body::Body;
+use hosts_key::HostsKey;
+use http::HeaderValue;
+use hyper::Response;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// What the handlers know.
+#[derive(Debug)]
+pub(crate) struct App {
+    pub(crate) handle: Handle,
+    pub(crate) name: String,
+    pub(crate) member_id: String,
+    pub(crate) cluster_id: HeaderValue,
+    pub(crate) started: time::OffsetDateTime,
+    pub(crate) cors: Cors,
+    pub(crate) hosts: Hosts,
+    pub(crate) set_log_level: Option<SetLogLevel>,
+    pub(crate) more_figures: Option<fn(&mut Page)>,
+    pub(crate) passwords: auth::Passwords,
+    /// Places of backups that are being read.
+    pub(crate) backups: Arc<Semaphore>,
+    /// Turns of listings that are too long to be made at once.
+    pub(crate) long_listings: Arc<Semaphore>,
+    /// Of the ports that have TLS.
+    pub(crate) certificates: Vec<CertificateEnd>,
+    /// By what the hosts of a cluster are known, if it has some.
+    pub(crate) hosts_key: Option<HostsKey>,
+    pub(crate) host_pages: Option<Arc<dyn HostPages>>,
+}
+
+impl App {
+    pub(crate) fn new(handle: Handle, config: &NodeConfig) -> App {
+        let cluster_id = format!("{:x}", handle.identity.cluster);
+        App {
+            name: config.name.clone(),
+            member_id: format!("{:x}", handle.identity.member),
+            // Hexadecimal digits are always a valid value.
+            cluster_id: HeaderValue::from_str(&cluster_id).unwrap_or(HeaderValue::from_static("0")),
+            cors: Cors::new(&config.cors),
+            hosts: Hosts::new(&config.host_whitelist),
+            set_log_level: config.set_log_level.clone(),
+            more_figures: config.more_figures,
+            started: keys_render::moment(crate::clock::wall_ms()),
+            passwords: auth::Passwords::new(),
+            backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
+            long_listings: Arc::new(Semaphore::new(keys::LONG_LISTINGS)),
+            certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
+                .into_iter()
+                // Hosts renew theirs by themselves.
+                .filter(|(port, _)| *port == "clients" || config.hosts.is_none())
+                .filter_map(|(port, tls)| Some(CertificateEnd::watch(port, tls.cert.as_deref()?)))
+                .collect(),
+            hosts_key: config.hosts.as_ref().map(|hosts| HostsKey::new(&hosts.key)),
+            host_pages: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.pages)),
+            handle,
+        }
+    }
+}
+
+/// An answer on its way.
+pub(crate) type Answer = Response<Body>;

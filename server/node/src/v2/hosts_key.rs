@@ -1,0 +1,81 @@
+//! The keys below `/_berth/cluster`, which hosts that run containers together share. No program that reaches the keys API by chance may
+//! change who belongs to them, so that these keys are for requests with the hosts' own key only.
+
+use crate::v2::error::Failure;
+use crate::v2::keys_parse::bad;
+use berth_store::{Access, code};
+use http::HeaderMap;
+use sha2::{Digest as _, Sha256};
+
+/// The header that shows it.
+pub(crate) const HEADER: &str = "berth-hosts-key";
+
+/// The directory.
+const CLUSTER: &[u8] = b"/_berth/cluster";
+
+/// The digest of the key: comparing digests tells nothing about it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct HostsKey([u8; 32]);
+
+impl HostsKey {
+    pub(crate) fn new(key: &str) -> HostsKey {
+        HostsKey(Sha256::digest(key).into())
+    }
+
+    /// Whether a request comes from a host.
+    pub(crate) fn is_shown(&self, headers: &HeaderMap) -> bool {
+        let shown = headers.get(HEADER);
+        shown.is_some_and(|shown| self.0 == <[u8; 32]>::from(Sha256::digest(shown.as_bytes())))
+    }
+}
+
+/// Refuses others what touches the directory.
+pub(crate) fn check(path: &[u8], access: Access, recursive: bool) -> Result<(), Failure> {
+    let is_below = |path: &[u8], directory: &[u8]| {
+        path.strip_prefix(directory)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+    };
+    let path = path.trim_ascii_end().strip_suffix(b"/").unwrap_or(path);
+    // What is hidden is not shown from further above, and the root cannot be changed.
+    let holds_it = !path.is_empty() && is_below(CLUSTER, path) && (recursive || access == Access::Write);
+    if is_below(path, CLUSTER) || holds_it {
+        return Err(bad(
+            code::UNAUTHORIZED,
+            "these keys belong to the hosts of the cluster: see berth hosts",
+        )
+        .into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_hosts_touch_the_keys_of_the_cluster() {
+        for (path, access, recursive, is_refused) in [
+            ("/_berth/cluster", Access::Read, false, true),
+            ("/_berth/cluster/", Access::Read, false, true),
+            ("/_berth/cluster/hosts/a", Access::Write, false, true),
+            ("/_berth", Access::Read, false, false),
+            ("/_berth", Access::Read, true, true),
+            ("/_berth", Access::Write, false, true),
+            ("/_berth/leases/a", Access::Write, false, false),
+            ("/_berth/clusters", Access::Write, true, false),
+            ("/", Access::Read, true, false),
+            ("", Access::Read, true, false),
+            ("/services", Access::Write, true, false),
+        ] {
+            let refused = check(path.as_bytes(), access, recursive).is_err();
+            assert_eq!(refused, is_refused, "{path} {access:?} {recursive}");
+        }
+        let key = HostsKey::new("secret");
+        let mut headers = HeaderMap::new();
+        assert!(!key.is_shown(&headers));
+        headers.insert(HEADER, http::HeaderValue::from_static("other"));
+        assert!(!key.is_shown(&headers));
+        headers.insert(HEADER, http::HeaderValue::from_static("secret"));
+        assert!(key.is_shown(&headers));
+    }
+}

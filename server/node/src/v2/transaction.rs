@@ -1,0 +1,202 @@
+//! `/berth/transaction`: several writes in one step, or none of them.
+
+use crate::http::pace::Pace;
+use crate::keys_render;
+use crate::v2::auth::{self, RequestCredentials};
+use crate::v2::body::{self, Body};
+use crate::v2::error::{Failure, allow};
+use crate::v2::keys::Success;
+use crate::v2::keys_parse::{self, bad};
+use crate::v2::{Answer, App, members};
+use axum::response::IntoResponse as _;
+use berth_store::{
+    Access, Condition, Key, Kind, MAX_TTL_SECONDS, Put, Requirement, StoreError, Transaction, code,
+};
+use berth_wire::transaction::{self as wire, DeleteWrite, SetWrite, Write};
+use http::{Request, StatusCode, header};
+use hyper::body::Incoming;
+use std::sync::Arc;
+
+/// The most conditions and writes together; more are refused. Other requests wait while one transaction is applied.
+const MAX_PARTS: usize = 100;
+
+pub(crate) const PATH: &[u8] = b"/berth/transaction";
+
+/// Answers a request to [`PATH`].
+pub(crate) async fn answer(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Answer {
+    let acceptable = allow(request.method(), "POST").and_then(|()| members::check_type(request.headers()));
+    if let Err(refused) = acceptable {
+        let expects_continue = request.headers().contains_key(header::EXPECT);
+        pace.body();
+        body::ignore(request.into_body(), expects_continue).await;
+        pace.work();
+        return refused.into_response().map(Body::Routed);
+    }
+    match attempt(app, pace, request).await {
+        Ok(success) => success.into_answer(app),
+        Err(failure) => failure.answer(&app.cluster_id),
+    }
+}
+
+async fn attempt(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Result<Success, Failure> {
+    let (head, incoming) = request.into_parts();
+    pace.body();
+    let _reserved = app.handle.reserve(body::expected_bytes(&incoming))?;
+    let expects_continue = head.headers.contains_key(header::EXPECT);
+    let document = body::read(incoming, expects_continue)
+        .await
+        .map_err(Failure::Form)?;
+    pace.work();
+    let transaction = parse(&document)?;
+    drop(document);
+    let credentials = RequestCredentials::new(&head.headers, &head.extensions);
+    auth::permit_all(app, credentials, &rights(&transaction)).await?;
+    let kind = Kind::Transaction(transaction);
+    if let Some(name) = app.handle.member_without(&kind) {
+        let cause = format!("member {name} does not know transactions, or was not heard of yet");
+        return Err(bad(code::UNKNOWN_TO_MEMBER, cause).into());
+    }
+    let reply = app.handle.propose(kind).await?;
+    let applied = reply.outcome?;
+    let times = app.handle.shared.published.load().times;
+    let index = applied.events.last().map_or(reply.index, |event| event.index);
+    Ok(Success {
+        status: StatusCode::OK,
+        index,
+        raft: (reply.applied, reply.term),
+        body: Body::Full(keys_render::transaction(index, &applied.events, times).into()),
+    })
+}
+
+/// What somebody has to be permitted: the path of each key, how it is used, and whether all below it is too.
+fn rights(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
+    let conditions = transaction.conditions.iter().map(|condition| &condition.key);
+    let leases = transaction
+        .writes
+        .iter()
+        .filter_map(|kind| kind.put()?.lease.as_ref());
+    let read = conditions
+        .chain(leases)
+        .map(|key| (key.as_bytes(), Access::Read, false));
+    let written = transaction.writes.iter().filter_map(|kind| {
+        let recursive = matches!(kind, Kind::Delete { recursive: true, .. });
+        Some((kind.key()?.as_bytes(), Access::Write, recursive))
+    });
+    written.chain(read).collect()
+}
+
+/// The transaction that a document asks for.
+pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
+    let wire::Transaction { conditions, writes } =
+        serde_json::from_slice(document).map_err(|error| bad(code::INVALID_FORM, error))?;
+    let parts = conditions.len() + writes.len();
+    if parts > MAX_PARTS {
+        let cause = format!("{parts} conditions and writes are more than {MAX_PARTS}");
+        return Err(bad(code::INVALID_FORM, cause));
+    }
+    if writes.is_empty() {
+        return Err(bad(code::INVALID_FORM, "there is no write"));
+    }
+    Ok(Transaction {
+        conditions: conditions
+            .into_iter()
+            .map(requirement)
+            .collect::<Result<_, _>>()?,
+        writes: writes
+            .into_iter()
+            .map(|write| match write {
+                Write::Set(write) => set(write),
+                Write::Delete(write) => delete(write),
+            })
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+fn requirement(wanted: wire::Condition) -> Result<Requirement, StoreError> {
+    let invalid = |why: &str| bad(code::INVALID_FIELD, format_args!("{}: {why}", wanted.key));
+    let compares = wanted.prev_value.is_some() || wanted.prev_index.is_some();
+    match wanted.prev_exist {
+        None if !compares => return Err(invalid("a condition needs prevExist, prevValue or prevIndex")),
+        Some(false) if compares => {
+            return Err(invalid("a key that is not there has no prevValue or prevIndex"));
+        }
+        None | Some(_) => {}
+    }
+    Ok(Requirement {
+        key: key(&wanted.key)?,
+        exists: wanted.prev_exist,
+        condition: condition(&wanted.key, wanted.prev_value.as_deref(), wanted.prev_index)?,
+    })
+}
+
+fn set(write: SetWrite) -> Result<Kind, StoreError> {
+    let name = &write.key;
+    let refuse = |code, why: &str| Err(bad(code, format_args!("{name}: {why}")));
+    if write.ttl.is_some() && write.lease.is_some() {
+        return refuse(code::INVALID_FIELD, "either ttl or lease, not both");
+    }
+    if write.ttl.is_some_and(|ttl| ttl > MAX_TTL_SECONDS) {
+        return refuse(code::TTL_NOT_A_NUMBER, "ttl is too long");
+    }
+    if write.refresh && !write.value.is_empty() {
+        return refuse(code::REFRESH_WITH_VALUE, "a refresh keeps the value");
+    }
+    if write.refresh && write.ttl.is_none() && write.lease.is_none() {
+        return refuse(code::REFRESH_WITHOUT_TTL, "a refresh needs ttl or lease");
+    }
+    if write.dir && !write.value.is_empty() {
+        return refuse(code::INVALID_FIELD, "a directory has no value");
+    }
+    let condition = condition(name, write.prev_value.as_deref(), write.prev_index)?;
+    if write.prev_exist == Some(false) && condition != Condition::default() {
+        return refuse(
+            code::INVALID_FIELD,
+            "a key that is not there has no prevValue or prevIndex",
+        );
+    }
+    let put = Put {
+        key: key(name)?,
+        value: write.value.as_bytes().into(),
+        dir: write.dir,
+        ttl: write.ttl,
+        refresh: write.refresh,
+        lease: write.lease.as_deref().map(key).transpose()?,
+    };
+    Ok(keys_parse::put(put, write.prev_exist, condition))
+}
+
+fn delete(write: DeleteWrite) -> Result<Kind, StoreError> {
+    let condition = condition(&write.key, write.prev_value.as_deref(), write.prev_index)?;
+    if condition != Condition::default() && (write.dir || write.recursive) {
+        let cause = format!("{}: only a file is compared before it is deleted", write.key);
+        return Err(bad(code::INVALID_FIELD, cause));
+    }
+    let key = key(&write.key)?;
+    Ok(keys_parse::delete(key, write.dir, write.recursive, condition))
+}
+
+fn condition(key: &str, value: Option<&str>, index: Option<u64>) -> Result<Condition, StoreError> {
+    if value.is_some_and(str::is_empty) {
+        let cause = format!("{key}: prevValue cannot be empty");
+        return Err(bad(code::PREV_VALUE_REQUIRED, cause));
+    }
+    if index == Some(0) {
+        let cause = format!("{key}: prevIndex cannot be 0");
+        return Err(bad(code::INDEX_NOT_A_NUMBER, cause));
+    }
+    Ok(Condition {
+        prev_value: value.map(|value| value.as_bytes().into()),
+        prev_index: index.unwrap_or(0),
+    })
+}
+
+fn key(text: &str) -> Result<Key, StoreError> {
+    if !text.starts_with('/') {
+        let cause = format!("key {text:?} does not begin with a slash");
+        return Err(bad(code::INVALID_FIELD, cause));
+    }
+    Key::parse(text).map_err(|error| bad(code::INVALID_FIELD, error))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Watches: the head of the answer goes out at once, each event as a line in a chunk of its own.
+
+use crate::http::pace::Pace;
+use crate::metrics::Metrics;
+use crate::requests::{Shared, WatchReceiver, WatchRequest, WatchResponse};
+use crate::v2::App;
+use crate::v2::auth::WatchGuard;
+use crate::v2::body::Body;
+use crate::v2::error::Failure;
+use crate::v2::keys::Success;
+use berth_store::StoreError;
+use bytes::Bytes;
+use http::StatusCode;
+use http_body::Frame;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// Opens a watch. Errors come before the head; afterwards everything is 200.
+pub(crate) async fn answer(
+    app: &App,
+    pace: &Arc<Pace>,
+    request: WatchRequest,
+    guard: Option<Box<WatchGuard>>,
+) -> Result<Success, Failure> {
+    Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
+    match app.handle.watch(request).await? {
+        WatchResponse::Open {
+            index,
+            applied,
+            term,
+            receiver,
+        } => {
+            let body = WatchBody {
+                receiver,
+                pace: Arc::clone(pace),
+                shared: Arc::clone(&app.handle.shared),
+                guard,
+                receivers: 1,
+                done: false,
+            };
+            Ok(Success {
+                status: StatusCode::OK,
+                index,
+                raft: (applied, term),
+                body: Body::Watch(body),
+            })
+        }
+        WatchResponse::Cleared { oldest, asked, index } => {
+            Err(Failure::Store(StoreError::history_cleared(oldest, asked, index)))
+        }
+        WatchResponse::TooMany => Err(Failure::TooManyWatches),
+        WatchResponse::Ending => Err(Failure::Refused(crate::handle::Refusal::Stopped)),
+    }
+}
+
+/// The events of a watch as a body. It ends after the one event of a long poll, when the reader of a stream is too
+/// slow, when its client may not see an event that comes, and when the node ends.
+#[derive(Debug)]
+pub(crate) struct WatchBody {
+    receiver: WatchReceiver,
+    pace: Arc<Pace>,
+    shared: Arc<Shared>,
+    guard: Option<Box<WatchGuard>>,
+    /// About how many readers the last event had.
+    receivers: u32,
+    done: bool,
+}
+
+impl WatchBody {
+    pub(crate) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        if self.done {
+            return Poll::Ready(None);
+        }
+        let Some(notice) = ready!(self.receiver.events.poll_recv(context)) else {
+            self.done = true;
+            return Poll::Ready(None);
+        };
+        if let Some(guard) = &mut self.guard
+            && !guard.permits(&self.shared)
+        {
+            self.done = true;
+            return Poll::Ready(None);
+        }
+        self.done = notice.last;
+        self.receivers = notice.rendered.receivers();
+        Poll::Ready(Some(Frame::data(notice.rendered.text())))
+    }
+
+    pub(crate) fn receivers(&self) -> u32 {
+        self.receivers
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.done
+    }
+}
+
+impl Drop for WatchBody {
+    fn drop(&mut self) {
+        // The connection waits for its next request from now on.
+        self.pace.idle();
+    }
+}

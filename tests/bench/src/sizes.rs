@@ -1,0 +1,262 @@
+//! How the cost of usual work grows with what is there already, at three sizes each: the next row that grows faster than its work is
+//! seen here first.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use berth_harness::{
+    Berth, Engine, Scratch, Store, busybox_rootfs, own_network, request, request_unix_within,
+};
+
+use crate::containers::JSON;
+use crate::figures::{median, table};
+use crate::store::fill;
+
+/// Longest wait for one answer.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(120);
+
+/// Containers, networks, keys and megabytes of a log that are there.
+const CONTAINERS: [usize; 3] = [100, 300, 1000];
+const NETWORKS: [usize; 3] = [10, 100, 500];
+const KEYS: [u32; 3] = [10_000, 50_000, 250_000];
+const MEGABYTES: [usize; 3] = [20, 100, 500];
+
+/// The last ones of each size are measured.
+const MEASURED: usize = 20;
+
+/// Addresses for a thousand containers, and for 500 networks. The networks of this process are its own.
+const SUBNET: &str = "10.238.0.0/16";
+const POOL: &str = "base=10.240.0.0/14,size=24";
+
+/// Prints a table with a row for each kind of work.
+pub(crate) fn run() -> anyhow::Result<()> {
+    own_network();
+    let berth = Berth::new(crate::berth_program()?);
+    // Each part as soon as it is known: the whole takes minutes.
+    let show = |rows: Vec<Vec<String>>| table(&["what", "sizes", "small", "middle", "large"], &rows);
+    show(containers(&berth)?);
+    show(vec![networks(&berth)?]);
+    show(keys(&berth)?);
+    show(vec![logs(&berth)?]);
+    Ok(())
+}
+
+fn row(what: &str, sizes: &str, figures: &[f64], unit: &str) -> Vec<String> {
+    let figures = figures.iter().map(|figure| format!("{figure:.1} {unit}"));
+    [what, sizes]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(figures)
+        .collect()
+}
+
+fn ask(socket: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<()> {
+    let answer = request_unix_within(socket, method, target, &JSON, body.as_bytes(), PATIENCE)?;
+    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
+    Ok(())
+}
+
+fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
+    let begun = Instant::now();
+    work()?;
+    Ok(begun.elapsed().as_secs_f64() * 1e3)
+}
+
+fn import(berth: &Berth, engine: &Engine, scratch: &Scratch) {
+    let rootfs = busybox_rootfs(scratch.path());
+    let rootfs = rootfs.to_string_lossy();
+    berth
+        .run(&["--host", &engine.host(), "import", &rootfs, "app"])
+        .ok();
+}
+
+/// Starts beside others, registered in a store, and the boot of an engine that starts them all.
+fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
+    let scratch = Scratch::new();
+    let store = Store::start(berth, &scratch);
+    let mut engine = Engine::start_on(
+        berth,
+        &scratch,
+        SUBNET,
+        &["--store", &store.url(), "--stop-containers"],
+    );
+    import(berth, &engine, &scratch);
+    let socket = engine.socket();
+    let (mut starts, mut boots, mut there) = (Vec::new(), Vec::new(), 0);
+    for size in CONTAINERS {
+        let mut times = Vec::new();
+        for number in there..size {
+            let body = r#"{"Image":"app","Cmd":["sleep","100000"],"StopSignal":"SIGKILL","ExposedPorts":{"80/tcp":{}},
+                "HostConfig":{"RestartPolicy":{"Name":"always"}}}"#;
+            ask(
+                &socket,
+                "POST",
+                &format!("/containers/create?name=c{number}"),
+                body,
+            )?;
+            times.push(milliseconds(|| {
+                ask(&socket, "POST", &format!("/containers/c{number}/start"), "")
+            })?);
+        }
+        there = size;
+        starts.push(median(times.split_off(times.len() - MEASURED)));
+        engine.stop();
+        boots.push(
+            milliseconds(|| {
+                engine.restart();
+                all_run(&socket, size)
+            })? / 1e3,
+        );
+    }
+    engine.teardown();
+    let sizes = "100, 300, 1,000 running containers";
+    Ok(vec![
+        row("a container's start, with a store", sizes, &starts, "ms"),
+        row("an engine's start until they all run again", sizes, &boots, "s"),
+    ])
+}
+
+/// Waits until so many containers run.
+fn all_run(socket: &Path, count: usize) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    loop {
+        let answer = request_unix_within(socket, "GET", "/containers/json", &[], b"", PATIENCE)?;
+        let listed: Vec<serde_json::Value> = serde_json::from_slice(&answer.body)?;
+        if listed.len() >= count {
+            return Ok(());
+        }
+        ensure!(
+            begun.elapsed() < PATIENCE,
+            "{} of {count} containers run",
+            listed.len()
+        );
+        std::thread::park_timeout(std::time::Duration::from_millis(50));
+    }
+}
+
+fn networks(berth: &Berth) -> anyhow::Result<Vec<String>> {
+    let scratch = Scratch::new();
+    let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--default-address-pool", POOL]);
+    let (mut figures, mut there) = (Vec::new(), 0);
+    for size in NETWORKS {
+        let mut times = Vec::new();
+        for number in there..size {
+            let body = format!(r#"{{"Name":"n{number}"}}"#);
+            times.push(milliseconds(|| {
+                ask(&engine.socket(), "POST", "/networks/create", &body)
+            })?);
+        }
+        there = size;
+        figures.push(median(times.split_off(times.len().saturating_sub(MEASURED))));
+    }
+    engine.teardown();
+    Ok(row("a new network", "10, 100, 500 networks", &figures, "ms"))
+}
+
+/// What a listing of all keys costs another client, and an import.
+fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
+    let (mut longest, mut imports) = (Vec::new(), Vec::new());
+    for size in KEYS {
+        let scratch = Scratch::new();
+        let store = Store::start(berth, &scratch);
+        fill(store.address(), size)?;
+        longest.push(beside_a_listing(store.address())?);
+        let file = scratch.join("keys").display().to_string();
+        berth
+            .run(&["--endpoints", &store.url(), "export", "--file", &file, "/fill"])
+            .ok();
+        drop(store);
+        let other = Store::start_in(berth, &scratch.join("other"), &[]);
+        let time = milliseconds(|| {
+            berth
+                .run(&["--endpoints", &other.url(), "import", "--keys", &file])
+                .ok();
+            Ok(())
+        })?;
+        imports.push(f64::from(size) / time);
+    }
+    let sizes = "10,000, 50,000, 250,000 keys";
+    Ok(vec![
+        row(
+            "the longest of other reads while all keys are listed",
+            sizes,
+            &longest,
+            "ms",
+        ),
+        row("keys imported", sizes, &imports, "thousand a second"),
+    ])
+}
+
+/// Milliseconds of the longest small read while another client lists everything.
+fn beside_a_listing(address: SocketAddr) -> anyhow::Result<f64> {
+    std::thread::scope(|scope| {
+        let listing = scope.spawn(move || request(address, "GET", "/v2/keys/?recursive=true", &[], b""));
+        let mut longest: f64 = 0.0;
+        while !listing.is_finished() {
+            let one = milliseconds(|| {
+                request(address, "GET", "/v2/keys/fill?dir=true", &[], b"")?;
+                Ok(())
+            })?;
+            longest = longest.max(one);
+        }
+        let answer = listing.join().ok().context("the listing failed")??;
+        ensure!(answer.status == 200, "the listing: {}", answer.status);
+        Ok(longest)
+    })
+}
+
+/// `docker logs --since` for the last lines of a long log.
+fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
+    let scratch = Scratch::new();
+    let mut engine = Engine::start_on(berth, &scratch, SUBNET, &[]);
+    import(berth, &engine, &scratch);
+    let mut figures = Vec::new();
+    for size in MEGABYTES {
+        let name = format!("log{size}");
+        let script = format!(
+            "dd if=/dev/zero bs=1M count={size} 2>/dev/null | busybox tr '\\0' x | busybox fold -w 1000; sleep 2; echo last"
+        );
+        let run = |words: &[&str]| {
+            berth
+                .run(&[&["--host", &engine.host()], words].concat())
+                .ok()
+                .to_owned()
+        };
+        run(&[
+            "run",
+            "--name",
+            &name,
+            "--log-opt",
+            "max-size=2g",
+            "-d",
+            "app",
+            "sh",
+            "-c",
+            &script,
+        ]);
+        run(&["wait", &name]);
+        let mut times = Vec::new();
+        for _ in 0..MEASURED / 4 {
+            times.push(milliseconds(|| {
+                let last = run(&["logs", "--since", "1s", &name]);
+                // It follows what has no end of its line.
+                ensure!(
+                    last.trim_end().ends_with("last") && last.len() < 2000,
+                    "{} bytes",
+                    last.len()
+                );
+                Ok(())
+            })?);
+        }
+        figures.push(median(times));
+    }
+    engine.teardown();
+    Ok(row(
+        "logs --since for the last line",
+        "20, 100, 500 MB of log",
+        &figures,
+        "ms",
+    ))
+}

@@ -1,0 +1,225 @@
+//! `berth lock`, and others that run a command while they hold something: the command ends with it, and all that it has started.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use berth_harness::{Process, Scratch, Store, Typed, until};
+use nix::fcntl::{Flock, FlockArg};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::berth;
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// A script that goes on for a minute in a child of its own, in a daemon and by itself. All of them have a file open, which is locked
+/// for as long as one of them runs.
+fn busy(file: &Path) -> String {
+    let file = file.display();
+    format!(
+        "exec 9>{file}; flock -n 9 || exit 9; sleep 60 & setsid sleep 60 & echo >&9 ready; sleep 60; true"
+    )
+}
+
+/// Whether something of a busy script runs.
+fn runs(file: &Path) -> bool {
+    let file = File::open(file).unwrap();
+    Flock::lock(file, FlockArg::LockExclusiveNonblock).is_err()
+}
+
+fn wait_ready(file: &Path, process: &mut Process) {
+    until("the command", LIMIT, || {
+        assert_eq!(process.ended(), None, "{}", process.output());
+        (std::fs::read_to_string(file).ok()? == "ready\n").then_some(())
+    });
+}
+
+#[test]
+fn a_command_ends_before_the_next_one_holds_its_lock() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let url = store.url();
+    let lock = |key: &str, script: &str, output: &str| {
+        let words = ["--endpoints", &url, "lock", "--ttl", "5", key, "sh", "-c", script];
+        Process::start(&mut berth().command(&words), &scratch.join(output))
+    };
+    let ends = [
+        Signal::SIGTERM,
+        Signal::SIGHUP,
+        Signal::SIGQUIT,
+        Signal::SIGKILL,
+        Signal::SIGSTOP,
+    ];
+    let held: Vec<_> = ends
+        .into_iter()
+        .map(|signal| {
+            let file = scratch.join(&format!("{signal}.file"));
+            let mut first = lock(signal.as_str(), &busy(&file), &format!("{signal}.out"));
+            wait_ready(&file, &mut first);
+            (signal, file, first)
+        })
+        .collect();
+    let next: Vec<_> = held
+        .iter()
+        .map(|(signal, file, first)| {
+            first.signal(*signal);
+            let script = format!("flock -n {} true", file.display());
+            (signal, lock(signal.as_str(), &script, &format!("{signal}.next")))
+        })
+        .collect();
+    for (signal, mut next) in next {
+        let ended = next.wait(LIMIT);
+        assert!(
+            ended.success(),
+            "two ran at once after {signal}: {}",
+            next.output()
+        );
+    }
+    for (signal, _, mut first) in held {
+        first.signal(Signal::SIGCONT);
+        let code = first.wait(LIMIT).code();
+        let said = first.output();
+        if signal == Signal::SIGKILL {
+            assert_eq!(code, None);
+        } else if signal == Signal::SIGSTOP {
+            assert!(
+                code == Some(1) && said.contains("the lock is lost: it was not renewed in time"),
+                "{said}"
+            );
+        } else {
+            assert_eq!(code, Some(128 + signal as i32), "{said}");
+        }
+    }
+}
+
+#[test]
+fn a_command_knows_its_lock_and_ends_when_somebody_takes_it_away() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let url = store.url();
+    let run = |words: &[&str]| berth().run(&[&["--endpoints", &url], words].concat());
+    let index = |key: &str| {
+        let held = run(&["lock", key, "sh", "-c", "echo $BERTH_LOCK_INDEX; exit 7"]);
+        assert_eq!(held.code, 7, "{}", held.stderr);
+        let (printed, seen) = held.stdout.trim().split_once('\n').unwrap();
+        assert_eq!(printed, seen);
+        printed.parse::<u64>().unwrap()
+    };
+    assert!(index("/l") < index("/l"));
+    for (program, code, why) in [
+        ("/nowhere/x", 127, "No such file"),
+        ("/etc/passwd", 126, "denied"),
+    ] {
+        let refused = run(&["lock", "/l", program]);
+        assert_eq!(refused.code, code);
+        assert!(
+            refused.stderr.contains(program) && refused.stderr.contains(why),
+            "{}",
+            refused.stderr
+        );
+    }
+    // Somebody has removed the place of the holder.
+    let file = scratch.join("file");
+    let words = ["--endpoints", &url, "lock", "--ttl", "2", "/l", "sh", "-c"];
+    let mut lost = Process::start(
+        berth().command(&words).arg(busy(&file)),
+        &scratch.join("lost.out"),
+    );
+    wait_ready(&file, &mut lost);
+    run(&["rm", "--recursive", "/_etcd/mod/lock/l"]).ok();
+    assert_eq!(lost.wait(LIMIT).code(), Some(1));
+    let why = "the lock is lost: the store does not know it any more";
+    assert!(lost.output().contains(why), "{}", lost.output());
+    assert!(!runs(&file));
+}
+
+#[test]
+fn a_command_does_not_outlive_its_guard() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let (url, file) = (store.url(), scratch.join("file"));
+    let words = ["--endpoints", &url, "lock", "/l", "sh", "-c", &busy(&file)];
+    let mut held = Process::start(&mut berth().command(&words), &scratch.join("out"));
+    wait_ready(&file, &mut held);
+    let children = format!("/proc/{0}/task/{0}/children", held.id());
+    let guard = std::fs::read_to_string(children).unwrap();
+    kill(Pid::from_raw(guard.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
+    assert_eq!(held.wait(LIMIT).code(), Some(1));
+    assert!(held.output().contains("all was killed"), "{}", held.output());
+    assert!(!runs(&file));
+}
+
+#[test]
+fn a_server_that_a_command_has_started_stays() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let file = scratch.join("file");
+    let server = format!("exec 9>{}; flock 9; exec sleep 60", file.display());
+    let script = format!("sh -c '{server}' >/dev/null 2>&1 & echo $!");
+    let started = berth().run(&["--endpoints", &store.url(), "lock", "/l", "sh", "-c", &script]);
+    let (_, server) = started.ok().split_once('\n').unwrap();
+    until("the server", LIMIT, || {
+        (file.exists() && runs(&file)).then_some(())
+    });
+    kill(Pid::from_raw(server.parse().unwrap()), Signal::SIGKILL).unwrap();
+}
+
+#[test]
+fn commands_end_with_the_process_that_they_run_for() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let url = store.url();
+    let commands = [
+        ["register", "--name", "db", "--addr", "10.0.0.5:5432", "--"],
+        ["exec-watch", "--service", "web", "--port", "80", "--"],
+    ];
+    for (command, signal) in commands.into_iter().zip([Signal::SIGKILL, Signal::SIGTERM]) {
+        let file = scratch.join(command[0]);
+        let script = busy(&file);
+        let words = [&["--endpoints", &url], &command[..], &["sh", "-c", &script]].concat();
+        let mut process = Process::start(&mut berth().command(&words), &scratch.join("out"));
+        wait_ready(&file, &mut process);
+        process.signal(signal);
+        process.wait(LIMIT);
+        until("the end of the command", LIMIT, || (!runs(&file)).then_some(()));
+    }
+}
+
+/// A lock is part of a person's job as the command alone would be.
+#[test]
+fn a_command_keeps_its_terminal() {
+    let scratch = Scratch::new();
+    let store = Store::start(&berth(), &scratch);
+    let mut bash = Command::new("bash");
+    bash.args(["--norc", "--noprofile", "-i"])
+        .env("PS1", "<\\#>")
+        .env("berth", berth().program())
+        .env("BERTH_ENDPOINTS", store.url());
+    let mut shell = Typed::start(&bash);
+    shell.shows("<1>");
+    // Both sides of a pipe read keys. What is typed has quotes in it, so that it is told from what is printed.
+    let reads = |name: &str| format!("sh -c 'read a </dev/tty; echo {name}\"\"=$a; exec cat'");
+    shell.types(&format!(
+        "$berth lock --ttl 60 /l {} | {}\n",
+        reads("left"),
+        reads("right")
+    ));
+    shell.types("x\nx\n");
+    shell.shows("left=x");
+    shell.shows("right=x");
+    shell.types("\x1a");
+    shell.shows("<2>");
+    shell.types("fg\n");
+    until("the job to go on", LIMIT, || {
+        shell.types("y\n");
+        shell.text().contains("y\r\ny\r\n").then_some(())
+    });
+    shell.types("\x03");
+    shell.shows("<3>");
+    shell.types("echo co\"\"de ${PIPESTATUS[0]}\n");
+    shell.shows("code 130");
+    shell.types("exit\n");
+    assert_eq!(shell.code(), 0);
+}

@@ -1,0 +1,149 @@
+//! A member that comes back from an old backup while the others went on: it is a cluster of its own then, and is told from a
+//! member of theirs.
+
+use std::time::Duration;
+
+use berth_harness::{Cluster, Process, Scratch, free_port, request, until};
+
+use crate::workload::put;
+use crate::{QUICK, berth, turn};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+#[test]
+fn a_member_restored_from_a_backup_is_not_taken_for_one_of_the_others() {
+    let _turn = turn();
+    let scratch = Scratch::new();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
+    cluster.wait_all();
+    let url = |cluster: &Cluster, at: usize| format!("http://{}", cluster.client(at));
+    assert!(put(cluster.client(0), "/k", "old").is_some());
+    let backup = scratch.join("backup").display().to_string();
+    let endpoint = url(&cluster, 0);
+    let on_first = |words: &[&str]| berth().run(&[&["--endpoints", &endpoint], words].concat());
+    on_first(&["backup", &backup]).ok();
+    assert!(put(cluster.client(0), "/k", "new").is_some());
+    // A member tells the others where its clients reach it a moment after its start.
+    until("a healthy cluster", LIMIT, || {
+        let health = on_first(&["cluster-health"]).stdout;
+        health.ends_with("cluster is healthy\n").then_some(())
+    });
+
+    cluster.stop(2);
+    let data = cluster.members()[2].data.clone();
+    std::fs::remove_dir_all(&data).unwrap();
+    let data = data.display().to_string();
+    berth()
+        .run(&["restore", &backup, "--data-dir", &data, "--name", "m2"])
+        .ok();
+    cluster.restart(2);
+    // From the first answer on: it asks the others before it serves anybody.
+    is_refused(&cluster);
+    until("an unhealthy member", LIMIT, || {
+        let answer = request(cluster.client(2), "GET", "/health", &[], b"").ok()?;
+        let metrics = request(cluster.client(2), "GET", "/metrics", &[], b"")
+            .ok()?
+            .text();
+        let told = metrics.contains("berth_health_failures_total{reason=\"other_cluster\"}");
+        (answer.status == 503 && told).then_some(())
+    });
+    // It knows that also while nobody can tell it.
+    cluster.stop(2);
+    for other in [0, 1] {
+        cluster.pause(other);
+    }
+    cluster.restart(2);
+    is_refused(&cluster);
+    for other in [0, 1] {
+        cluster.resume(other);
+    }
+    // Who has several endpoints goes on to the next one.
+    let both = [2, 0].map(|at| url(&cluster, at)).join(",");
+    assert_eq!(berth().run(&["--endpoints", &both, "get", "/k"]).ok(), "new");
+    let health = on_first(&["cluster-health"]);
+    assert_ne!(health.code, 0);
+    assert!(
+        health.stdout.contains("answers for another cluster"),
+        "{health:?}"
+    );
+    assert!(health.stdout.ends_with("cluster is degraded\n"), "{health:?}");
+
+    gateways_pass_it_over(&cluster, &scratch);
+
+    mend(&mut cluster);
+    let read = request(cluster.client(2), "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap();
+    assert_eq!(read.json()["node"]["value"], "new");
+    until("a healthy cluster", LIMIT, || {
+        let health = on_first(&["cluster-health"]).stdout;
+        health.ends_with("cluster is healthy\n").then_some(())
+    });
+}
+
+/// Whichever member a gateway asks first.
+fn gateways_pass_it_over(cluster: &Cluster, scratch: &Scratch) {
+    let at = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let endpoints = [0, 1]
+        .map(|at| format!("http://{}", cluster.client(at)))
+        .join(",");
+    let mut gateway = berth().command(&["proxy", "--endpoints", &endpoints, "--refresh-interval", "100"]);
+    gateway.args(["--failure-wait", "1", "--listen-client", &at.to_string()]);
+    let _gateway = Process::start(&mut gateway, &scratch.join("gateway.log"));
+    let read = || {
+        let answer = request(at, "GET", "/v2/keys/k", &[], b"").ok()?;
+        Some(answer.json()["node"]["value"].as_str()?.to_owned())
+    };
+    until("a gateway that knows all members", LIMIT, || {
+        let answer = request(at, "GET", "/v2/config/local/proxy", &[], b"").ok()?;
+        let known = answer.json()["endpoints"].as_array()?.len();
+        (known == 3 && read().is_some()).then_some(())
+    });
+    for _ in 0..20 {
+        assert_eq!(read().as_deref(), Some("new"));
+    }
+}
+
+/// Waits for the restored member, which tells nobody what it has, and takes nothing.
+fn is_refused(cluster: &Cluster) {
+    let ask = |method: &str, target: &str| request(cluster.client(2), method, target, &[], b"");
+    let first = until("an answer", LIMIT, || ask("GET", "/v2/keys/k").ok());
+    assert_eq!(first.status, 503, "{}", first.text());
+    assert_eq!(first.json()["errorCode"], 300);
+    assert!(first.text().contains("old data"), "{}", first.text());
+    for (method, target) in [
+        ("GET", "/v2/keys/?recursive=true&quorum=true"),
+        ("GET", "/v2/keys/k?wait=true"),
+        ("PUT", "/v2/keys/k?value=lost"),
+        ("DELETE", "/v2/keys/k"),
+        ("GET", "/v2/members"),
+        ("POST", "/mod/v2/lock/l?ttl=5"),
+        ("GET", "/berth/backup"),
+    ] {
+        let answer = ask(method, target).unwrap();
+        assert_eq!(answer.status, 503, "{method} {target}: {}", answer.text());
+    }
+}
+
+/// Does what the log of the restored member says, word for word.
+fn mend(cluster: &mut Cluster) {
+    let log = cluster.log(2);
+    let commands = log
+        .lines()
+        .rfind(|line| line.contains("no client is served"))
+        .unwrap();
+    let commands = commands
+        .split(['"', '\\'])
+        .filter(|part| part.starts_with("berth "));
+    let commands: Vec<Vec<&str>> = commands.map(|line| line.split(' ').skip(1).collect()).collect();
+    assert_eq!(commands.len(), 2, "{log}");
+    cluster.stop(2);
+    let printed: Vec<String> = commands
+        .iter()
+        .map(|words| berth().run(words).ok().to_owned())
+        .collect();
+    std::fs::remove_dir_all(&cluster.members()[2].data).unwrap();
+    let mut words = printed[1].split_whitespace();
+    words.find(|word| *word == "--initial-cluster").unwrap();
+    let list = words.next().unwrap().to_owned();
+    cluster.start_joining(2, &list, &[]);
+    cluster.wait_healthy(2);
+}

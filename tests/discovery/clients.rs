@@ -1,0 +1,96 @@
+//! Clients of the store, one on each host. One that has ended begins anew.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use berth_harness::{Berth, Process};
+use nix::sys::signal::Signal;
+
+/// Between two looks at the clients.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Dropping them ends them.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    all: Arc<Mutex<Vec<Process>>>,
+    /// Nothing is sent: its end is the signal.
+    going_on: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// What is done with the clients at each look, before those that have ended begin anew.
+pub(crate) type Look = Box<dyn FnMut(&mut [Process]) + Send>;
+
+impl Clients {
+    /// Starts a client by each of these words, which write to these files.
+    pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut look: Look) -> Clients {
+        let count = commands.len();
+        let begin = move |at: usize| {
+            // What the one before has said does not count for this one.
+            drop(std::fs::remove_file(&logs[at]));
+            let mut client = Command::new("ip");
+            Process::start(client.args(&commands[at]), &logs[at])
+        };
+        let all: Vec<Process> = (0..count).map(&begin).collect();
+        let all = Arc::new(Mutex::new(all));
+        let (going_on, end) = channel();
+        let clients = Arc::clone(&all);
+        let thread = std::thread::spawn(move || {
+            while end.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
+                let mut clients = locked(&clients);
+                look(&mut clients);
+                for (at, client) in clients.iter_mut().enumerate() {
+                    if client.ended().is_some() {
+                        *client = begin(at);
+                    }
+                }
+            }
+        });
+        Clients {
+            all,
+            going_on: Some(going_on),
+            thread: Some(thread),
+        }
+    }
+
+    /// Something happens to the client of a host.
+    pub(crate) fn signal(&self, host: u8, signal: Signal) {
+        locked(&self.all)[usize::from(host)].signal(signal);
+    }
+
+    /// Ends all of them.
+    pub(crate) fn stop(&mut self) {
+        self.going_on = None;
+        if let Some(thread) = self.thread.take() {
+            // A test that fails says why by itself.
+            drop(thread.join());
+        }
+        let mut clients = locked(&self.all);
+        for client in clients.iter() {
+            client.signal(Signal::SIGTERM);
+            client.signal(Signal::SIGCONT);
+        }
+        clients.clear();
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn locked(clients: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
+    clients.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The words after `ip` for a client in a network namespace. `ip netns exec` becomes the client, so that signals reach it.
+pub(crate) fn on_host(berth: &Berth, host: &str, stores: &str, words: &[&str]) -> Vec<String> {
+    let client = ["netns", "exec", host, berth.program().to_str().unwrap()];
+    let all = [&client[..], &["--endpoints", stores], words].concat();
+    all.into_iter().map(str::to_owned).collect()
+}

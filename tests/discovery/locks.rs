@@ -1,0 +1,55 @@
+//! Clients on every host that take turns at one lock, and are killed, stopped and cut off: no two of their commands run at once.
+
+use std::path::PathBuf;
+
+use berth_harness::{Berth, Scratch};
+use nix::sys::signal::Signal;
+
+use crate::clients::{Clients, on_host};
+
+/// What a client runs while it holds the lock. The kernel gives up the file's lock when the last process that has it open has ended,
+/// and so tells of any that outlives its turn. Arguments: that file, one for the turns, one for two at once.
+const TURN: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
+[ $? != 9 ] || echo $BERTH_LOCK_INDEX >>"$2""#;
+
+/// The clients, one for each host.
+#[derive(Debug)]
+pub(crate) struct Contenders {
+    clients: Clients,
+    scratch: Scratch,
+}
+
+impl Contenders {
+    /// Starts a client in each of these network namespaces.
+    pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> Contenders {
+        let scratch = Scratch::new();
+        let files = ["held", "turns", "both"].map(|name| scratch.join(name).display().to_string());
+        let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
+        let [held, turns, both] = &files;
+        let words = ["lock", "/turns", "sh", "-c", TURN, held, turns, both];
+        let commands = hosts.iter().map(|host| on_host(berth, host, stores, &words));
+        Contenders {
+            clients: Clients::start(commands.collect(), logs, Box::new(|_| {})),
+            scratch,
+        }
+    }
+
+    /// Something happens to the client of a host, who may hold the lock.
+    pub(crate) fn signal(&self, host: u8, signal: Signal) {
+        self.clients.signal(host, signal);
+    }
+
+    /// Ends all clients; gives the number of turns.
+    pub(crate) fn finish(mut self) -> usize {
+        self.clients.stop();
+        let read = |name: &str| std::fs::read_to_string(self.scratch.join(name)).unwrap_or_default();
+        let both = read("both");
+        assert!(
+            both.is_empty(),
+            "these ran beside another holder of the lock:\n{both}"
+        );
+        let turns: Vec<u64> = read("turns").lines().map(|line| line.parse().unwrap()).collect();
+        assert!(turns.is_sorted_by(|one, next| one < next), "{turns:?}");
+        turns.len()
+    }
+}

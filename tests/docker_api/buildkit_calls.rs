@@ -1,0 +1,79 @@
+//! Calls of BuildKit's API that are not served: each is refused at once, by its name.
+
+use std::process::Command;
+use std::time::Duration;
+
+use berth_harness::run;
+
+use crate::{Bench, skipped};
+
+/// Longest a client may take; those of refused builds need a moment.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A client of HTTP/2 that nobody here wrote asks as buildx does.
+const HISTORY: &str = r#"
+const http = require('http'), http2 = require('http2');
+const headers = { Connection: 'Upgrade', Upgrade: 'h2c' };
+const asked = http.request({ socketPath: process.argv[1], method: 'POST', path: '/grpc', headers });
+asked.on('upgrade', (answer, socket) => {
+  const client = http2.connect('http://buildkit', { createConnection: () => socket });
+  const call = client.request({ ':method': 'POST', ':path': '/moby.buildkit.v1.Control/ListenBuildHistory', 'content-type': 'application/grpc' });
+  call.resume(); call.on('trailers', (headers) => { console.log(headers['grpc-status'], headers['grpc-message']); client.destroy(); process.exit(0); });
+  call.end();
+});
+asked.end();
+"#;
+
+#[test]
+fn calls_of_buildkit_that_are_not_served_are_named() {
+    if skipped("dockerd builds") {
+        return;
+    }
+    let bench = Bench::new();
+    let mut node = Command::new("node");
+    let said = run(node.args(["-e", HISTORY]).arg(bench.engine.socket()), PATIENCE);
+    assert_eq!(
+        said.ok(),
+        "12 /moby.buildkit.v1.Control/ListenBuildHistory is not supported by this engine"
+    );
+    bench.finish();
+}
+
+/// Programs that steer their build by LLB send a graph of operations, and may not say that they give up.
+const GRAPH: &str = r#"
+const http = require('http'), http2 = require('http2');
+const field = (number, bytes) => Buffer.concat([Buffer.from([number << 3 | 2, bytes.length]), Buffer.from(bytes)]);
+const asked = http.request({ socketPath: process.argv[1], method: 'POST', path: '/grpc', headers: { Connection: 'Upgrade', Upgrade: 'h2c' } });
+asked.on('upgrade', async (answer, socket) => {
+  const client = http2.connect('http://buildkit', { createConnection: () => socket });
+  const ask = (method, message) => new Promise((done) => {
+    const head = Buffer.alloc(5);
+    head.writeUInt32BE(message.length, 1);
+    const details = { 'content-type': 'application/grpc', te: 'trailers', 'buildkit-controlapi-buildid': 'one' };
+    const call = client.request({ ':method': 'POST', ':path': `/moby.buildkit.v1.${method}`, ...details });
+    const note = (headers) => headers['grpc-status'] && done(`${headers['grpc-status']} ${headers['grpc-message']}`);
+    call.on('response', note); call.on('trailers', note); call.resume();
+    call.end(Buffer.concat([head, message]));
+  });
+  const graph = field(1, field(3, field(1, 'docker-image://docker.io/library/app:latest')));
+  const begun = ask('Control/Solve', Buffer.concat([field(1, 'one'), field(5, 'session')]));
+  console.log(await ask('frontend.LLBBridge/Solve', field(1, graph)));
+  console.log(await begun);
+  console.log(await ask('Control/Solve', Buffer.concat([field(1, 'two'), field(2, graph), field(5, 'session')])));
+  process.exit(0);
+});
+asked.end();
+"#;
+
+#[test]
+fn builds_by_llb_are_refused_at_once() {
+    if skipped("dockerd builds") {
+        return;
+    }
+    let bench = Bench::new();
+    let mut node = Command::new("node");
+    let said = run(node.args(["-e", GRAPH]).arg(bench.engine.socket()), PATIENCE);
+    let refusal = "12 a build by LLB is not supported by this engine: it builds Dockerfiles only";
+    assert_eq!(said.ok(), [refusal; 3].join("\n"));
+    bench.finish();
+}

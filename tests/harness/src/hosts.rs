@@ -1,0 +1,195 @@
+//! Hosts that run `berth dev` on its usual ports, each with a network and a name of its own.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::{
+    Berth, DockerCli, Finished, Lan, Leftovers, Process, Scratch, busybox_rootfs, clients, run, until,
+};
+
+/// Longest start.
+const START: Duration = Duration::from_secs(30);
+/// Longest a command may take.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// One of them.
+#[derive(Debug)]
+struct Host {
+    scratch: Scratch,
+    process: Option<Process>,
+}
+
+/// Dropping them removes everything.
+#[derive(Debug)]
+pub struct Hosts {
+    berth: Berth,
+    hosts: Vec<Host>,
+    /// The network between them.
+    pub lan: Lan,
+    _scratch: Scratch,
+}
+
+impl Hosts {
+    /// Starts so many, named `host0`, `host1` and so on, each with the image `app`. No host belongs to another one.
+    ///
+    /// # Panics
+    /// When one does not start.
+    #[must_use]
+    pub fn start(berth: &Berth, count: u8) -> Self {
+        let scratch = Scratch::new();
+        let lan = Lan::new(&scratch, count);
+        let mut hosts = Self {
+            berth: berth.clone(),
+            hosts: Vec::new(),
+            lan,
+            _scratch: scratch,
+        };
+        for at in 0..count {
+            hosts.hosts.push(Host {
+                scratch: Scratch::new(),
+                process: None,
+            });
+            hosts.begin(at, &format!("host{at}"));
+            let rootfs = busybox_rootfs(hosts.path(at, "").as_path());
+            let rootfs = rootfs.to_string_lossy();
+            hosts.berth(at, &["import", &rootfs, "app"]).ok();
+        }
+        hosts
+    }
+
+    fn host(&self, at: u8) -> &Host {
+        &self.hosts[usize::from(at)]
+    }
+
+    /// A file of a host.
+    #[must_use]
+    pub fn path(&self, at: u8, name: &str) -> PathBuf {
+        self.host(at).scratch.join(name)
+    }
+
+    /// Starts the process of a host, which is down, under this name of the machine.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn begin(&mut self, at: u8, name: &str) {
+        self.begin_with(at, name, &[]);
+    }
+
+    /// The same with further flags.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn begin_with(&mut self, at: u8, name: &str, flags: &[&str]) {
+        let scratch = &self.host(at).scratch;
+        let own = scratch.name();
+        let mut command = Command::new("unshare");
+        let script = format!("hostname {name} && exec \"$@\"");
+        command
+            .args(["--uts", "sh", "-c", &script, "sh"])
+            .arg(self.berth.program())
+            .args(["dev", "--bridge", &own, "--table", &own, "--cgroup-parent", &own])
+            .arg("--data-dir")
+            .arg(scratch.join("data"))
+            .arg("--run-dir")
+            .arg(scratch.join("run"))
+            .arg("--socket")
+            .arg(scratch.join("berth.sock"))
+            .args(flags);
+        let log = scratch.join("log");
+        let from = std::fs::read(&log).map_or(0, |log| log.len());
+        let process = self.lan.on(at, || Process::start(&mut command, &log));
+        self.hosts[usize::from(at)].process = Some(process);
+        until(&format!("the engine of {name}"), START, || {
+            let text = self.log(at);
+            let ready = text.get(from..).is_some_and(|text| text.contains("engine ready"));
+            ready.then_some(())
+        });
+    }
+
+    /// What the process of a host has said.
+    #[must_use]
+    pub fn log(&self, at: u8) -> String {
+        std::fs::read_to_string(self.path(at, "log")).unwrap_or_default()
+    }
+
+    /// The process of a host.
+    ///
+    /// # Panics
+    /// When it is down.
+    pub fn process(&mut self, at: u8) -> &mut Process {
+        self.hosts[usize::from(at)].process.as_mut().unwrap()
+    }
+
+    /// Runs `berth` on a host, against its own socket.
+    pub fn berth(&self, at: u8, words: &[&str]) -> Finished {
+        let socket = format!("unix://{}", self.path(at, "berth.sock").display());
+        let mut command = self.berth.command(&[&["--host", &socket], words].concat());
+        self.lan.on(at, || run(&mut command, PATIENCE))
+    }
+
+    /// Docker's clients at the own socket of a host.
+    #[must_use]
+    pub fn docker(&self, at: u8) -> Vec<DockerCli> {
+        clients(&self.path(at, "berth.sock"), self.host(at).scratch.path())
+    }
+
+    /// Docker's clients at the cluster's socket of a host.
+    #[must_use]
+    pub fn cluster(&self, at: u8) -> Vec<DockerCli> {
+        clients(&self.path(at, "cluster.sock"), self.host(at).scratch.path())
+    }
+
+    /// Makes one cluster of them all.
+    ///
+    /// # Panics
+    /// When a host does not join.
+    pub fn join_all(&self) {
+        let line = self.berth(0, &["up"]).ok().to_owned();
+        let words: Vec<&str> = line.split_whitespace().skip(1).collect();
+        for at in 1..u8::try_from(self.hosts.len()).unwrap() {
+            self.berth(at, &words).ok();
+        }
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        let mut left = Vec::new();
+        for (at, host) in self.hosts.iter_mut().enumerate() {
+            if let Some(mut process) = host.process.take() {
+                process.kill();
+            }
+            left.push((u8::try_from(at).unwrap(), host.scratch.name()));
+        }
+        // An engine on the same data takes everything down, also after a kill.
+        for (at, own) in left {
+            let scratch = &self.host(at).scratch;
+            let mut command = self
+                .berth
+                .command(&["engine", "--stop-containers", "--until-stdin-ends"]);
+            command
+                .args([
+                    "--listen-dns",
+                    "",
+                    "--bridge",
+                    &own,
+                    "--table",
+                    &own,
+                    "--cgroup-parent",
+                    &own,
+                ])
+                .arg("--data-dir")
+                .arg(scratch.join("data/engine"))
+                .arg("--run-dir")
+                .arg(scratch.join("run"))
+                .arg("--socket")
+                .arg(scratch.join("berth.sock"));
+            self.lan.on(at, || run(&mut command, PATIENCE));
+            let leftovers = Leftovers::of(&[&own]);
+            if !std::thread::panicking() {
+                leftovers.expect_none();
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Hosts that are silent, lost, moved or gone.
+
+use std::process::Command;
+use std::time::Duration;
+
+use berth_harness::{Hosts, need_root, run, until};
+use nix::sys::signal::Signal;
+
+use crate::{PATIENCE, berth, expect_key, expect_voters, listed, put, took};
+
+/// moby/moby#24407 and classicswarm#1336: one host that does not answer must not stop everything.
+#[test]
+fn a_silent_host_is_named_and_a_lost_one_comes_back() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 3);
+    hosts.join_all();
+    for at in 0..3 {
+        let name = format!("web{at}");
+        hosts.docker(at)[0].ok(&[
+            "run",
+            "-d",
+            "--restart",
+            "always",
+            "--name",
+            &name,
+            "app",
+            "sleep",
+            "1000",
+        ]);
+    }
+    let all = |hosts: &Hosts, at: u8| hosts.cluster(at)[0].ok(&["ps", "--format", "{{.Names}} {{.Status}}"]);
+    expect_voters(&hosts, 3);
+    until("the containers of all hosts", PATIENCE, || {
+        let rows = listed(&hosts, 0);
+        rows.iter().all(|row| row["containers"] == 1).then_some(())
+    });
+    hosts.process(2).signal(Signal::SIGSTOP);
+    let (time, rows) = took(|| all(&hosts, 0));
+    assert!(time < Duration::from_millis(2_500), "ps took {time:?}");
+    assert!(rows.contains("web2 Unknown (host2"), "{rows}");
+    assert!(
+        hosts.cluster(0)[0]
+            .run(&["logs", "web2"])
+            .stderr
+            .contains("host2")
+    );
+    hosts.process(2).signal(Signal::SIGCONT);
+    until("the host that was silent", PATIENCE, || {
+        (!all(&hosts, 0).contains("Unknown")).then_some(())
+    });
+    // The first host leads; it is lost without a word.
+    hosts.process(0).kill();
+    put(&hosts, 1, "after", "loss");
+    expect_key(&hosts, 2, "after", "loss");
+    until("the lost host", PATIENCE, || {
+        let rows = listed(&hosts, 1);
+        rows.iter()
+            .any(|row| row["host"]["name"] == "host0" && row["silent"].is_u64())
+            .then_some(())
+    });
+    assert!(all(&hosts, 2).contains("web0 Unknown (host0 silent for "));
+    hosts.begin(0, "host0");
+    expect_key(&hosts, 0, "after", "loss");
+    until("its containers", PATIENCE, || {
+        let rows = all(&hosts, 1);
+        (!rows.contains("Unknown") && rows.contains("web0 Up")).then_some(())
+    });
+}
+
+/// moby/moby#41043: another address ended the Swarm.
+#[test]
+fn a_host_that_has_another_address_is_found_again() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 3);
+    hosts.join_all();
+    hosts.docker(2)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
+    expect_voters(&hosts, 3);
+    let namespace = hosts.lan.host(2);
+    for words in [
+        "addr del 192.0.2.3/24 dev eth0",
+        "addr add 192.0.2.99/24 dev eth0",
+    ] {
+        let words: Vec<&str> = ["-n", &namespace].into_iter().chain(words.split(' ')).collect();
+        run(Command::new("ip").args(words), PATIENCE).ok();
+    }
+    until("its new address", PATIENCE, || {
+        let rows = listed(&hosts, 0);
+        rows.iter()
+            .any(|row| row["host"]["address"] == "192.0.2.99")
+            .then_some(())
+    });
+    assert_eq!(hosts.cluster(0)[0].ok(&["exec", "web", "echo", "here"]), "here");
+    put(&hosts, 2, "moved", "yes");
+    expect_key(&hosts, 0, "moved", "yes");
+}
+
+#[test]
+fn hosts_leave_and_have_their_own_keys_again() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 3);
+    put(&hosts, 1, "own", "before");
+    let token = hosts.berth(0, &["up"]).ok().trim().to_owned();
+    let token = token.rsplit(' ').next().unwrap();
+    let refused = hosts.berth(1, &["join", token]);
+    assert!(
+        refused.code == 1 && refused.stderr.contains("--keep-keys"),
+        "{refused:?}"
+    );
+    hosts.berth(1, &["join", "--drop-keys", token]).ok();
+    hosts.berth(2, &["join", token]).ok();
+    put(&hosts, 2, "shared", "x");
+    hosts.docker(1)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
+    hosts.berth(1, &["leave"]).ok();
+    expect_key(&hosts, 1, "own", "before");
+    assert!(
+        hosts.docker(1)[0].ok(&["ps"]).contains("web"),
+        "its containers go on"
+    );
+    until("two hosts", PATIENCE, || {
+        (listed(&hosts, 0).len() == 2).then_some(())
+    });
+    // The one that goes has the only vote of two hosts, or one of two.
+    hosts.berth(0, &["leave"]).ok();
+    expect_key(&hosts, 2, "shared", "x");
+    put(&hosts, 2, "alone", "x");
+    hosts.berth(2, &["leave"]).ok();
+    expect_key(&hosts, 2, "shared", "x");
+    let none = hosts.berth(2, &["hosts"]);
+    assert!(none.stderr.contains("berth up"), "{none:?}");
+    // And it stays so.
+    assert!(hosts.process(2).stop().success());
+    hosts.begin(2, "host2");
+    expect_key(&hosts, 2, "alone", "x");
+}
+
+/// The only host with a vote is lost, and its disk: the other one has all keys, and goes on when somebody says so.
+#[test]
+fn the_second_of_two_hosts_goes_on_alone_by_force() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    let table = hosts.berth(1, &["hosts"]);
+    assert!(
+        table.stdout.contains("copy") && table.stderr.contains("only while host0 is there"),
+        "{table:?}"
+    );
+    put(&hosts, 0, "kept", "yes");
+    expect_key(&hosts, 1, "kept", "yes");
+    hosts.docker(1)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
+    hosts.process(0).kill();
+    assert!(hosts.process(1).stop().success());
+    hosts.begin_with(1, "host1", &["--force-new-cluster"]);
+    expect_key(&hosts, 1, "kept", "yes");
+    put(&hosts, 1, "after", "loss");
+    until("host0 to be silent", PATIENCE, || {
+        let rows = listed(&hosts, 1);
+        rows.iter().any(|row| row["silent"].is_u64()).then_some(())
+    });
+    hosts.berth(1, &["hosts", "rm", "host0"]).ok();
+    assert_eq!(listed(&hosts, 1).len(), 1);
+    assert_eq!(hosts.cluster(1)[0].ok(&["ps", "--format", "{{.Names}}"]), "web");
+    // Another one takes its place.
+    assert!(hosts.process(1).stop().success());
+    hosts.begin(1, "host1");
+    let line = hosts.berth(1, &["up"]).ok().to_owned();
+    std::fs::remove_dir_all(hosts.path(0, "data/cluster")).unwrap();
+    std::fs::remove_dir_all(hosts.path(0, "data/store")).unwrap();
+    hosts.begin(0, "host0");
+    hosts
+        .berth(0, &line.split_whitespace().skip(1).collect::<Vec<_>>())
+        .ok();
+    expect_key(&hosts, 0, "after", "loss");
+}

@@ -1,0 +1,174 @@
+//! One view of the containers of all hosts.
+
+use std::time::Duration;
+
+use berth_harness::{Hosts, need_root, until};
+
+use crate::{PATIENCE, berth, expect_key, keys, put, took};
+
+#[test]
+fn containers_are_reached_from_every_host() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 3);
+    let script = "echo begun; trap 'echo asked; exit 3' TERM; while :; do sleep 0.1; done";
+    for at in 0..3 {
+        let name = format!("web{at}");
+        let words = [
+            "run", "-d", "--name", &name, "-p", "8080:80", "app", "sh", "-c", script,
+        ];
+        hosts.docker(at)[0].ok(&words);
+    }
+    let begun =
+        |at: u8| hosts.docker(at)[0].ok(&["inspect", "-f", "{{.State.StartedAt}}", &format!("web{at}")]);
+    let before: Vec<String> = (0..3).map(begun).collect();
+    let (time, ()) = took(|| hosts.join_all());
+    assert!(time < Duration::from_secs(6), "two hosts took {time:?} to join");
+    assert_eq!((0..3).map(begun).collect::<Vec<_>>(), before, "containers go on");
+    for at in 0..3 {
+        for docker in hosts.cluster(at) {
+            until("all containers", PATIENCE, || {
+                let names = docker.ok(&["ps", "--format", "{{.Names}} {{.Ports}}"]);
+                (names.lines().count() == 3 && names.contains("192.0.2.2:8080->80/tcp")).then_some(())
+            });
+            for other in 0..3 {
+                let name = format!("web{other}");
+                assert!(docker.ok(&["logs", &name]).starts_with("begun"));
+                assert_eq!(docker.ok(&["exec", &name, "echo", "here"]), "here");
+                assert_eq!(docker.run(&["exec", &name, "sh", "-c", "exit 7"]).code, 7);
+                let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", &name]);
+                assert_eq!(host, format!("host{other}"));
+                assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
+                assert!(docker.ok(&["top", &name]).contains("sleep"));
+            }
+            let file = hosts.path(at, "copied");
+            let file = file.to_string_lossy();
+            docker.ok(&["cp", "web2:/etc/passwd", &file]);
+            docker.ok(&["cp", &file, "web0:/tmp/there"]);
+            assert!(docker.ok(&["exec", "web0", "cat", "/tmp/there"]).contains("root"));
+        }
+    }
+    let far = &hosts.cluster(0)[0];
+    far.ok(&["stop", "web2"]);
+    assert!(far.ok(&["logs", "web2"]).contains("asked"), "it ended by itself");
+    // Docker's client asks for whole seconds.
+    until("the event of its stop", PATIENCE, || {
+        let words = [
+            "events",
+            "--since",
+            "1m",
+            "--until",
+            "0s",
+            "--filter",
+            "container=web2",
+        ];
+        let events = far.ok(&words);
+        (events.contains("container stop") && events.contains("node.name=host2")).then_some(())
+    });
+    far.ok(&["rm", "web2"]);
+    assert!(
+        !hosts.docker(2)[0]
+            .ok(&["ps", "-a", "--format", "{{.Names}}"])
+            .contains("web2")
+    );
+    assert_eq!(far.run(&["logs", "web2"]).code, 1);
+    let info = far.ok(&["info"]);
+    assert!(info.contains("Nodes: 3") && info.contains("CPUs: 6"), "{info}");
+}
+
+#[test]
+fn a_name_is_given_once_at_the_clusters_socket() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    let (one, other) = (&hosts.cluster(0)[0], &hosts.cluster(1)[0]);
+    let sleeper = |docker: &berth_harness::DockerCli, name| {
+        docker.run(&["run", "-d", "--name", name, "app", "sleep", "1000"])
+    };
+    sleeper(one, "web").ok();
+    let refused = sleeper(other, "web");
+    assert!(
+        refused.code == 125 && refused.stderr.contains("already in use"),
+        "{refused:?}"
+    );
+    sleeper(other, "other").ok();
+    for docker in [one, other] {
+        let refused = docker.run(&["rename", "other", "web"]);
+        assert!(refused.stderr.contains("already in use"), "{refused:?}");
+    }
+    one.ok(&["rename", "other", "free"]);
+    other.ok(&["rm", "-f", "free"]);
+    // A host's own socket goes on as before. Others know that one by its host's name.
+    sleeper(&hosts.docker(1)[0], "web").ok();
+    until("both names", PATIENCE, || {
+        let names = one.ok(&["ps", "--format", "{{.Names}}"]);
+        (names.lines().count() == 2 && names.contains("web.host1")).then_some(())
+    });
+    let host =
+        |docker: &berth_harness::DockerCli, name| docker.ok(&["inspect", "-f", "{{.Node.Name}}", name]);
+    assert_eq!(
+        (host(one, "web").as_str(), host(one, "web.host1").as_str()),
+        ("host0", "host1")
+    );
+    assert_eq!(host(other, "web"), "host1");
+    // What shares a network is on one host, whoever is asked.
+    hosts.docker(0)[0].ok(&["network", "create", "project"]);
+    other.ok(&[
+        "run",
+        "-d",
+        "--name",
+        "db",
+        "--network",
+        "project",
+        "app",
+        "sleep",
+        "1000",
+    ]);
+    assert_eq!(host(other, "db"), "host0");
+    other.ok(&["run", "--rm", "--network", "container:db", "app", "true"]);
+    let refused = other.run(&["container", "prune", "-f"]);
+    assert!(refused.stderr.contains("--filter node=NAME"), "{refused:?}");
+    hosts.docker(0)[0].ok(&["create", "--name", "idle", "app", "true"]);
+    other.ok(&["container", "prune", "-f", "--filter", "node=host0"]);
+    assert!(
+        !hosts.docker(0)[0]
+            .ok(&["ps", "-a", "--format", "{{.Names}}"])
+            .contains("idle")
+    );
+}
+
+#[test]
+fn the_keys_are_those_of_the_cluster_on_every_host() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 4);
+    put(&hosts, 0, "first", "kept");
+    hosts.join_all();
+    for at in 0..4 {
+        expect_key(&hosts, at, "first", "kept");
+        put(&hosts, at, &format!("of{at}"), "x");
+        expect_key(&hosts, 3 - at, &format!("of{at}"), "x");
+    }
+    let members = keys(&hosts, 3, "GET", "/v2/members", "").unwrap();
+    assert_eq!(
+        members["members"].as_array().unwrap().len(),
+        3,
+        "the fourth host is a gateway"
+    );
+    for (method, target) in [
+        ("GET", "/v2/keys/_berth/cluster/hosts"),
+        ("PUT", "/v2/keys/_berth/cluster/hosts/x"),
+        ("DELETE", "/v2/keys/_berth?recursive=true"),
+    ] {
+        for at in [0, 3] {
+            assert_eq!(
+                keys(&hosts, at, method, target, "value=x"),
+                None,
+                "{method} {target}"
+            );
+        }
+    }
+    // Services of another host are found where it is reached.
+    hosts.docker(3)[0].ok(&[
+        "run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000",
+    ]);
+    expect_key(&hosts, 0, "services/web/80-tcp", "192.0.2.4:8000");
+}
