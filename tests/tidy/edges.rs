@@ -54,9 +54,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
+    ("berth-scheduler", &["berth-wire"]),
     (
         "berth-cluster",
-        &["berth-discovery", "berth-sdk", "berth-tls", "berth-wire"],
+        &[
+            "berth-discovery",
+            "berth-scheduler",
+            "berth-sdk",
+            "berth-tls",
+            "berth-wire",
+        ],
     ),
     (
         "berth",
@@ -111,6 +118,7 @@ const PURE: &[&str] = &[
     "server/store",
     "server/replica",
     "runtime/plan",
+    "runtime/scheduler",
 ];
 
 /// Dependencies by package: (name, is a development dependency).

@@ -1,6 +1,6 @@
 //! What hosts that belong together tell each other, in the store below [`DIRECTORY`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,8 +39,121 @@ pub struct HostDocument {
     pub is_member: bool,
     /// When it joined, in seconds since 1970.
     pub since: i64,
-    /// Labels that people gave it.
+    /// The labels that it was started with.
     pub labels: BTreeMap<String, String>,
+    /// What constraints can ask for without a label: `architecture`, `kernelversion`, `operatingsystem` and the like.
+    pub facts: BTreeMap<String, String>,
+    /// It creates the containers that the scheduler places on it. A host of an older version does not.
+    pub takes_containers: bool,
+}
+
+/// Whether a host gets containers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Availability {
+    /// It gets new containers.
+    #[default]
+    Active,
+    /// It keeps its containers and gets no new ones.
+    Pause,
+    /// Its containers move to other hosts.
+    Drain,
+}
+
+/// `settings/ID`: what an operator has said about a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostSettings {
+    /// Whether it gets containers.
+    pub availability: Availability,
+    /// Labels, which count before those that it was started with.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// `strategy`: which of several hosts that fit gets a container.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Strategy {
+    /// The host with the fewest copies of it, and then the emptiest.
+    #[default]
+    Spread,
+    /// The fullest host.
+    Binpack,
+}
+
+impl Strategy {
+    /// Its name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Spread => "spread",
+            Self::Binpack => "binpack",
+        }
+    }
+}
+
+/// What containers have taken of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reserved {
+    /// Bytes of memory.
+    pub memory: u64,
+    /// Billionths of a processor.
+    pub nano_cpus: u64,
+    /// Ports of the host, as `80/tcp`.
+    pub ports: BTreeSet<String>,
+}
+
+/// What a host has beside containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inventory {
+    /// The names of each image, by its id.
+    pub images: BTreeMap<String, Vec<String>>,
+    /// Named volumes.
+    pub volumes: BTreeSet<String>,
+    /// The name of each network that somebody has made, by its id.
+    pub networks: BTreeMap<String, String>,
+    /// What the running containers of the host's own socket have taken.
+    pub reserved: Reserved,
+}
+
+/// Where the cluster has put a container, and why; or why it has refused one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlacementRow {
+    /// The container's id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The name of its host; empty while it has none.
+    pub host: String,
+    /// Its host has made it, and it is not on its way to another one.
+    pub is_settled: bool,
+    /// Why it is on that host and not on others.
+    pub reasons: Vec<String>,
+    /// What happens to it when its host is lost.
+    pub fail_over: String,
+    /// What it waits for; empty if for nothing.
+    pub waits: String,
+    /// Why it stays on a host that it was asked to leave; empty if nobody asked.
+    pub stays: String,
+    /// Why the cluster has refused it; empty if it has not.
+    pub refusal: String,
+}
+
+/// A move that would make the hosts more even.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MoveRow {
+    /// The id of one of the containers.
+    pub id: String,
+    /// The names of all that move together.
+    pub names: Vec<String>,
+    /// The name of the host that has them.
+    pub from: String,
+    /// The name of the host that would get them.
+    pub to: String,
 }
 
 /// `status/ID`: what runs on a host, and how busy it is. It is read when the host itself is silent.
@@ -55,6 +168,8 @@ pub struct HostStatus {
     pub memory_free: u64,
     /// When this was written, in seconds since 1970.
     pub time: i64,
+    /// Its images, volumes and networks.
+    pub inventory: Inventory,
 }
 
 /// A host as `berth hosts` shows it.
@@ -77,6 +192,8 @@ pub struct HostRow {
     pub memory_free: u64,
     /// Its store takes part in majorities; `None` where that is not known.
     pub has_vote: Option<bool>,
+    /// What an operator has said about it.
+    pub settings: HostSettings,
 }
 
 /// What a host that joins may want beside an address and a token.

@@ -103,6 +103,7 @@ pub(crate) async fn tell_status(store: EtcdClient, engine: EngineClient, id: Str
                         load: load(),
                         memory_free: memory("MemAvailable:"),
                         time: now(),
+                        ..HostStatus::default()
                     };
                     match store.set(&key, &text_of(&status), &SetOptions::default()).await {
                         Ok(_) => (told, when) = (Some(status.containers), Instant::now()),

@@ -103,7 +103,7 @@ pub(crate) fn describe(id: String, name: &str, version: &str, address: String, p
         memory: memory("MemTotal:"),
         is_member: false,
         since: now(),
-        labels: std::collections::BTreeMap::new(),
+        ..HostDocument::default()
     }
 }
 

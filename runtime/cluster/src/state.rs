@@ -115,7 +115,7 @@ impl View {
             containers: count(containers.len()),
             load: status.map_or(0.0, |status| status.load),
             memory_free: status.map_or(0, |status| status.memory_free),
-            has_vote: None,
+            ..HostRow::default()
         }
     }
 

@@ -1,0 +1,368 @@
+//! Which host gets some containers: hard conditions take hosts out and say why, wishes narrow the rest, the strategy picks one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use berth_wire::cluster::{Availability, Strategy};
+
+use crate::documents::Request;
+use crate::ledger::{Account, Ledger, hosts_of, taken};
+use crate::rule::Rule;
+use crate::state::Container;
+
+/// Hosts that one reason names; the others are counted.
+const MOST_NAMED: usize = 8;
+
+/// What a host has to be, or should be.
+#[derive(Debug, Clone)]
+pub(crate) enum Check<'a> {
+    /// One of these, for this reason.
+    Among(String, Vec<&'a str>),
+    /// None of these.
+    Outside(String, Vec<&'a str>),
+    Ready,
+    Active,
+    Current,
+    Architecture(&'a str),
+    Constraint(&'a Rule),
+    Affinity(&'a Rule),
+    Memory(u64),
+    Cpus(u64),
+    Ports(Vec<&'a str>),
+    /// Classic Swarm's label `containerslots`.
+    Slots(usize),
+    Images,
+}
+
+/// Containers that look for one host.
+#[derive(Debug)]
+pub(crate) struct Demand<'a> {
+    members: Vec<(&'a str, &'a Container, &'a Request)>,
+    /// Containers whose room they may have: themselves, and those that they succeed.
+    replaced: Vec<&'a Container>,
+    /// Conditions that come before those of the requests.
+    pub(crate) musts: Vec<Check<'a>>,
+    /// Wishes that come after the soft rules of the requests, the strongest first.
+    pub(crate) wishes: Vec<Check<'a>>,
+    /// The host only keeps their images ready.
+    pub(crate) is_standby: bool,
+}
+
+/// The outcome.
+#[derive(Debug)]
+pub(crate) struct Choice<'a> {
+    /// The id of the host; none if none fits.
+    pub(crate) host: Option<&'a str>,
+    /// Each condition that took hosts out, with their names.
+    pub(crate) reasons: Vec<String>,
+    /// A host was taken out for something that a removal just now may have changed.
+    pub(crate) may_change: bool,
+}
+
+impl Choice<'_> {
+    /// Why no host fits.
+    pub(crate) fn refusal(&self) -> String {
+        format!("no host fits: {}", self.reasons.join("; "))
+    }
+}
+
+impl<'a> Demand<'a> {
+    pub(crate) fn new(ledger: &Ledger<'a>, members: impl Iterator<Item = (&'a str, &'a Container)>) -> Self {
+        let with_request = |(id, one): (&'a str, &'a Container)| Some((id, one, &**one.request.as_ref()?));
+        let members: Vec<_> = members.filter_map(with_request).collect();
+        let mut replaced: Vec<&Container> = members.iter().map(|(_, container, _)| *container).collect();
+        for (.., request) in &members {
+            for &other in ledger.slots.get(request.slot.as_str()).into_iter().flatten() {
+                if !replaced.iter().any(|known| std::ptr::eq(*known, other)) {
+                    replaced.push(other);
+                }
+            }
+        }
+        Self {
+            members,
+            replaced,
+            musts: Vec::new(),
+            wishes: Vec::new(),
+            is_standby: false,
+        }
+    }
+
+    fn requests(&self) -> impl Iterator<Item = &'a Request> {
+        self.members.iter().map(|(.., request)| *request)
+    }
+
+    fn rules(&self, is_soft: bool) -> impl Iterator<Item = Check<'a>> {
+        self.requests().flat_map(move |request| {
+            let wanted = move |rule: &&Rule| rule.is_soft() == is_soft;
+            let constraints = request.constraints.iter().filter(wanted).map(Check::Constraint);
+            constraints.chain(request.affinities.iter().filter(wanted).map(Check::Affinity))
+        })
+    }
+
+    fn conditions(&self) -> Vec<Check<'a>> {
+        let mut checks = self.musts.clone();
+        checks.extend(self.rules(false));
+        checks.extend([Check::Ready, Check::Active, Check::Current]);
+        let architectures = self.requests().map(|request| request.image.architecture.as_str());
+        checks.extend(
+            architectures
+                .filter(|name| !name.is_empty())
+                .map(Check::Architecture),
+        );
+        let (mut memory, mut cpus, mut count, mut ports) = (0_u64, 0_u64, 0, BTreeSet::new());
+        for (reserved, _) in self
+            .members
+            .iter()
+            .filter_map(|(_, container, _)| taken(container))
+        {
+            memory = memory.saturating_add(reserved.memory);
+            cpus = cpus.saturating_add(reserved.nano_cpus);
+            ports.extend(reserved.ports.iter().map(String::as_str));
+            count += 1;
+        }
+        checks.extend((memory > 0).then_some(Check::Memory(memory)));
+        checks.extend((cpus > 0).then_some(Check::Cpus(cpus)));
+        checks.extend((!ports.is_empty()).then(|| Check::Ports(ports.into_iter().collect())));
+        checks.push(Check::Slots(count));
+        checks
+    }
+
+    /// The replaced containers that count on a host.
+    fn replaced_on(&self, account: &Account<'_>) -> impl Iterator<Item = &'a Container> {
+        let is_there = |one: &&Container| hosts_of(one).any(|host| host == account.host.id);
+        self.replaced.iter().copied().filter(is_there)
+    }
+
+    pub(crate) fn holds(&self, check: &Check<'_>, ledger: &Ledger<'_>, account: &Account<'_>) -> bool {
+        let id = account.host.id.as_str();
+        let freed = || self.replaced_on(account).filter_map(taken);
+        match check {
+            Check::Among(_, hosts) => hosts.contains(&id),
+            Check::Outside(_, hosts) => !hosts.contains(&id),
+            Check::Ready => account.is_ready,
+            Check::Active => account.availability() == Availability::Active,
+            Check::Current => account.host.takes_containers,
+            Check::Architecture(name) => account
+                .host
+                .facts
+                .get("architecture")
+                .is_none_or(|own| own == name),
+            Check::Constraint(rule) => constraint_holds(rule, account),
+            Check::Affinity(rule) => self.affinity_holds(rule, ledger, account),
+            Check::Memory(bytes) => {
+                let others = account
+                    .memory
+                    .saturating_sub(freed().map(|(one, _)| one.memory).sum());
+                others.saturating_add(*bytes) <= account.host.memory
+            }
+            Check::Cpus(nanos) => {
+                let others = account
+                    .nano_cpus
+                    .saturating_sub(freed().map(|(one, _)| one.nano_cpus).sum());
+                others.saturating_add(*nanos) <= account.all_nano_cpus()
+            }
+            Check::Ports(ports) => ports.iter().all(|port| {
+                let own = || {
+                    freed()
+                        .flat_map(|(_, ports)| ports)
+                        .filter(|one| one == port)
+                        .count()
+                };
+                account.ports.get(port).is_none_or(|holders| *holders <= own())
+            }),
+            Check::Slots(count) => {
+                let slots = account
+                    .label("containerslots")
+                    .and_then(|slots| slots.parse::<usize>().ok());
+                slots.is_none_or(|slots| account.count.saturating_sub(freed().count()) + count <= slots)
+            }
+            Check::Images => self
+                .requests()
+                .all(|request| account.has_image(&request.image.id)),
+        }
+    }
+
+    fn affinity_holds(&self, rule: &Rule, ledger: &Ledger<'_>, account: &Account<'_>) -> bool {
+        if rule.key().eq_ignore_ascii_case("image") {
+            let images = account
+                .status
+                .into_iter()
+                .flat_map(|status| &status.inventory.images);
+            return rule.holds(images.flat_map(|(id, names)| image_words(id, names)));
+        }
+        let is_of_names = rule.key().eq_ignore_ascii_case("container");
+        let is_member = |id: &str| self.members.iter().any(|(own, ..)| *own == id);
+        let neighbours = account.residents.iter().copied().filter(|(id, _)| !is_member(id));
+        // Members of a group are beside each other wherever they go.
+        let is_beside = !rule.is_negated() && self.members.len() > 1;
+        let members = self
+            .members
+            .iter()
+            .filter(|_| is_beside)
+            .map(|(id, one, _)| (*id, *one));
+        let placed = neighbours.chain(members).flat_map(|(id, one)| {
+            let label = one
+                .request
+                .as_ref()
+                .and_then(|request| request.create["Labels"][rule.key()].as_str());
+            container_words(is_of_names, id, one.name(), label)
+        });
+        let own = account.status.into_iter().flat_map(|status| &status.containers);
+        let own = own
+            .filter(|one| !ledger.state.containers.contains_key(&one.id))
+            .flat_map(|one| {
+                let name = one.names.first().map_or("", |name| name.trim_start_matches('/'));
+                container_words(
+                    is_of_names,
+                    &one.id,
+                    name,
+                    one.labels.get(rule.key()).map(String::as_str),
+                )
+            });
+        rule.holds(placed.chain(own))
+    }
+
+    /// The smaller, the better.
+    fn rank(&self, strategy: Strategy, account: &Account<'a>) -> impl Ord + use<'a> {
+        let copies = self
+            .requests()
+            .filter_map(|request| account.copies.get(request.service.as_str()));
+        let (spread, packed) = match strategy {
+            Strategy::Spread => ((copies.sum::<usize>(), account.fullness(), account.count), (0, 0)),
+            Strategy::Binpack => ((0, 0, 0), (account.fullness(), account.count)),
+        };
+        let standing_by = if self.is_standby { account.standing_by } else { 0 };
+        let is_far = self.requests().all(|request| request.asked != account.host.id);
+        let host = account.host;
+        (standing_by, spread, Reverse(packed), is_far, host.name.as_str())
+    }
+
+    pub(crate) fn choose(&self, ledger: &Ledger<'a>) -> Choice<'a> {
+        let mut left: Vec<&Account<'a>> = ledger.accounts.iter().collect();
+        let (mut reasons, mut may_change) = (Vec::new(), false);
+        let hard = self.conditions().into_iter().map(|check| (check, true));
+        let soft = self
+            .rules(true)
+            .chain(self.wishes.iter().cloned())
+            .map(|check| (check, false));
+        for (check, is_hard) in hard.chain(soft) {
+            let (kept, out): (Vec<_>, Vec<_>) = left
+                .iter()
+                .partition(|account| self.holds(&check, ledger, account));
+            if out.is_empty() || kept.is_empty() && !is_hard {
+                continue;
+            }
+            may_change |= check.may_change();
+            reasons.push(format!("{}: not {}", check.words(), names(&out)));
+            left = kept;
+        }
+        let strategy = ledger.state.strategy;
+        let best = left.iter().min_by_key(|account| self.rank(strategy, account));
+        if let Some(best) = best.filter(|_| left.len() > 1) {
+            reasons.push(format!(
+                "{}: {} of {}",
+                strategy.as_str(),
+                best.host.name,
+                names(&left)
+            ));
+        }
+        Choice {
+            host: best.map(|account| account.host.id.as_str()),
+            reasons,
+            may_change,
+        }
+    }
+}
+
+impl Check<'_> {
+    /// Hosts tell of removals, images and their own containers a moment late.
+    fn may_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Affinity(_) | Self::Memory(_) | Self::Cpus(_) | Self::Ports(_) | Self::Slots(_)
+        )
+    }
+
+    fn words(&self) -> String {
+        match self {
+            Self::Among(words, _) | Self::Outside(words, _) => words.clone(),
+            Self::Ready => "answers".to_owned(),
+            Self::Active => "neither drained nor paused".to_owned(),
+            Self::Current => "a version of berth that takes containers".to_owned(),
+            Self::Architecture(name) => format!("architecture {name}"),
+            Self::Constraint(rule) => rule.to_string(),
+            Self::Affinity(rule) => format!("affinity {rule}"),
+            Self::Memory(bytes) if bytes % (1 << 30) == 0 => format!("{} GiB free", bytes >> 30),
+            Self::Memory(bytes) => format!("{} MiB free", bytes.div_ceil(1 << 20)),
+            Self::Cpus(nanos) => {
+                let number = format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000);
+                format!("{} CPUs free", number.trim_end_matches('0').trim_end_matches('.'))
+            }
+            Self::Ports(ports) if ports.len() == 1 => format!("port {} free", ports[0]),
+            Self::Ports(ports) => format!("ports {} free", some_of(ports.iter().copied())),
+            Self::Slots(_) => "a free container slot".to_owned(),
+            Self::Images => "has the image".to_owned(),
+        }
+    }
+}
+
+/// Swarm mode's spellings count, too.
+fn constraint_holds(rule: &Rule, account: &Account<'_>) -> bool {
+    let (key, host) = (rule.key(), account.host);
+    if ["node", "node.id", "node.hostname"]
+        .iter()
+        .any(|name| key.eq_ignore_ascii_case(name))
+    {
+        return rule.holds([host.id.as_str(), host.name.as_str()].into_iter());
+    }
+    let label = key
+        .strip_prefix("node.labels.")
+        .or_else(|| key.strip_prefix("engine.labels."));
+    rule.holds(account.label(label.unwrap_or(key)).into_iter())
+}
+
+/// What an affinity may call an image: its id, its names, and those without their tags.
+fn image_words<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item = &'a str> {
+    let digits = id.trim_start_matches("sha256:");
+    let repositories = names.iter().filter_map(|name| Some(name.rsplit_once(':')?.0));
+    let ids = [id, digits, digits.get(..12).unwrap_or(digits)];
+    ids.into_iter()
+        .chain(names.iter().map(String::as_str))
+        .chain(repositories)
+}
+
+/// What an affinity compares of a container: its ids and its name, or the value of a label.
+fn container_words<'a>(
+    is_of_names: bool,
+    id: &'a str,
+    name: &'a str,
+    label: Option<&'a str>,
+) -> impl Iterator<Item = &'a str> {
+    let words = if is_of_names {
+        [Some(id), id.get(..12), Some(name)]
+    } else {
+        [label, None, None]
+    };
+    words.into_iter().flatten()
+}
+
+fn names(accounts: &[&Account<'_>]) -> String {
+    let mut names: Vec<&str> = accounts
+        .iter()
+        .map(|account| account.host.name.as_str())
+        .collect();
+    if names.len() <= MOST_NAMED {
+        names.sort_unstable();
+    }
+    some_of(names.into_iter())
+}
+
+fn some_of<'a>(words: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let more = words.len().saturating_sub(MOST_NAMED);
+    let named = words.take(MOST_NAMED).collect::<Vec<_>>().join(", ");
+    if more == 0 {
+        named
+    } else {
+        format!("{named} and {more} more")
+    }
+}

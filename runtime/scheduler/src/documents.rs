@@ -1,0 +1,234 @@
+//! What scheduler and agents tell each other about a container. [`crate::keys`] says where each document stands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::Reserved;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::rule::Rule;
+
+/// The value of the lease of a host whose process has ended while its containers run on: nothing moves from it, nothing goes to it.
+pub const AWAY: &str = "away";
+
+/// What a client has asked for.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Request {
+    /// The name; empty lets the engine choose one.
+    pub name: String,
+    /// The host that the client asked.
+    pub asked: String,
+    /// The image, as it was when the client asked.
+    pub image: Image,
+    /// What the container takes and shares.
+    pub needs: Needs,
+    /// Conditions on the labels of its host.
+    pub constraints: Vec<Rule>,
+    /// Conditions on the containers and images of its host.
+    pub affinities: Vec<Rule>,
+    /// Where the things were that it names.
+    pub pins: Vec<Pin>,
+    /// Whether it moves when its host is lost.
+    pub reschedule: Reschedule,
+    /// What it is a copy of: `spread` puts copies on different hosts.
+    pub service: String,
+    /// Which copy of a compose service it is. Compose creates a successor while its predecessor still has the ports.
+    pub slot: String,
+    /// The body of Docker's request.
+    pub create: Value,
+    /// Bodies that create its networks, by their ids, and its volumes, by their names.
+    pub networks: BTreeMap<String, Value>,
+    /// See `networks`.
+    pub volumes: BTreeMap<String, Value>,
+}
+
+/// An image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Image {
+    /// The digest of its configuration.
+    pub id: String,
+    /// What the client called it.
+    pub name: String,
+    /// `REPOSITORY@DIGEST`, by which a registry has it; empty if none does.
+    pub digest: String,
+    /// As Go calls it.
+    pub architecture: String,
+}
+
+/// What a container takes of its host, and what it shares with others there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Needs {
+    /// Memory, processors and the ports that the client named.
+    pub reserved: Reserved,
+    /// What it has that only its host can give, such as `volume data`.
+    pub bound: Option<String>,
+    /// Networks and containers that it has to be on one host with.
+    pub ties: BTreeSet<Tie>,
+}
+
+/// Something that exists on one host.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Tie {
+    /// A bridge network, by its id.
+    Network(String),
+    /// A container, by its id.
+    Container(String),
+    /// A volume, by its name.
+    Volume(String),
+    /// A path, a device or an address.
+    Host,
+}
+
+/// Where something was that a request names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pin {
+    /// The thing.
+    pub tie: Tie,
+    /// The same for people.
+    pub words: String,
+    /// The hosts that had it; none for a volume that is only a name yet.
+    pub hosts: Vec<String>,
+    /// Nothing uses it yet, so that another host can make it anew.
+    pub is_soft: bool,
+}
+
+/// Whether a container moves when its host is lost.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reschedule {
+    /// If its restart policy would start it after a reboot.
+    #[default]
+    ByPolicy,
+    /// If it runs.
+    Always,
+    /// It does not.
+    Never,
+}
+
+/// The host of a container. Registrations are written on condition of this very text, so that no field may be added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    /// The host's id.
+    pub host: String,
+    /// It begins at 1 and grows with each move.
+    pub generation: u64,
+}
+
+/// What the scheduler has to say beside the place.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Plan {
+    /// Why this host and not the others.
+    pub reasons: Vec<String>,
+    /// The host that it has left; empty before its first move.
+    pub from: String,
+    /// The new host starts it. After the first placement the client does.
+    pub starts: bool,
+    /// The ports that its last host chose for it are free on the new one.
+    pub keeps_ports: bool,
+    /// The copy that the report tells of was evicted: the container cannot go back to it.
+    pub is_final: bool,
+    /// The host that keeps its image ready; empty for none.
+    pub standby: String,
+    /// Hosts that could not make it, with their words.
+    pub failed: BTreeMap<String, String>,
+    /// What it waits for.
+    pub waits: String,
+    /// Why it stays on a host that it was asked to leave.
+    pub stays: String,
+}
+
+/// Which host has the copy of a container. Each other copy has an eviction.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// The place that the copy was made for.
+    pub place: Place,
+    /// The engine has it; until then the host has only taken the task.
+    pub is_made: bool,
+    /// How the container was last seen, on any host; none before it was first made.
+    pub facts: Option<Facts>,
+}
+
+/// A container as its host sees it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    /// Its present name.
+    pub name: String,
+    /// Whether it runs.
+    pub activity: Activity,
+    /// Its restart policy would start it after a reboot.
+    pub restarts: bool,
+    /// It is removed when it ends.
+    pub is_temporary: bool,
+    /// What it takes and shares now.
+    pub needs: Needs,
+    /// Ports of the host that the engine chose for it.
+    pub chosen_ports: BTreeSet<String>,
+    /// What the engine said when it made the container.
+    pub warnings: Vec<String>,
+    /// What clients have changed since the request, for the agent that makes the next copy.
+    pub changes: Value,
+}
+
+/// Whether a container runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Activity {
+    /// It was not started yet.
+    #[default]
+    Created,
+    /// It runs, or is about to be started again.
+    Running,
+    /// It has ended, and takes nothing of its host.
+    Ended,
+}
+
+/// Why a host could not make or start a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The index of the place that this is about.
+    pub place: u64,
+    /// The status of HTTP; below 500 every host would say the same.
+    pub status: u16,
+    /// The engine's words.
+    pub message: String,
+}
+
+/// A host has to remove its copy of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Eviction {
+    /// A copy of a later generation stays.
+    pub generation: u64,
+}
+
+/// An operator wants a container on another host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// That host's id.
+    pub to: String,
+}
+
+/// Why a request came to nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    /// The name that it asked for.
+    pub name: String,
+    /// The status of HTTP for the client.
+    pub status: u16,
+    /// The words for the client.
+    pub message: String,
+}
+
+/// The process that schedules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Role {
+    /// Its host.
+    pub host: String,
+    /// The value of that host's lease, which is another one after each start.
+    pub lease: String,
+}

@@ -1,0 +1,46 @@
+//! Where the documents stand, below [`DIRECTORY`].
+//!
+//! | key | holds | written by |
+//! |---|---|---|
+//! | `hosts/HOST`, `leases/HOST`, `status/HOST` | what a host is, that it is there, what it has | its agent |
+//! | `registrations/HOST` | the key of the lease on which its services hang | its announcer |
+//! | `settings/HOST`, `strategy` | what an operator has said | any host |
+//! | `scheduler` | which host schedules; its index is the term | that host |
+//! | `containers/ID/request`, `order` | what a client asked for; where `rebalance` wants it | the host that was asked |
+//! | `containers/ID/place`, `plan` | its host; why, and what it waits for | the scheduler |
+//! | `containers/ID/report`, `failure` | which host has the copy, and how that is; why it could not be made | the agent of its place |
+//! | `evictions/HOST.ID` | a copy that has to go | the scheduler, or the agent that replaces the copy |
+//! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
+//! | `names/NAME` | a name that a `rename` is about to give | the host that was asked |
+
+use berth_wire::cluster::DIRECTORY;
+
+/// The key of a document about a host, a name or a refusal.
+#[must_use]
+pub fn of(kind: &str, id: &str) -> String {
+    format!("{DIRECTORY}/{kind}/{id}")
+}
+
+/// The key that says which host schedules.
+#[must_use]
+pub fn scheduler() -> String {
+    format!("{DIRECTORY}/scheduler")
+}
+
+/// The key with the strategy.
+#[must_use]
+pub fn strategy() -> String {
+    format!("{DIRECTORY}/strategy")
+}
+
+/// The key of a document about a container.
+#[must_use]
+pub fn container(id: &str, document: &str) -> String {
+    format!("{DIRECTORY}/containers/{id}/{document}")
+}
+
+/// The key that tells a host to remove its copy of a container.
+#[must_use]
+pub fn eviction(host: &str, id: &str) -> String {
+    format!("{DIRECTORY}/evictions/{host}.{id}")
+}

@@ -1,0 +1,45 @@
+//! Which host runs which container. Pure: the state of the store and the time come in, transactions go out.
+//!
+//! ```text
+//!   client ──► request ──► scheduler ──► place ──► agent takes it ──► makes it ──► report ──► the client's answer
+//!                              ▲                         │
+//!                              │                         └──► eviction of the copy that another host still has
+//!                     a host is lost or drained
+//! ```
+//!
+//! Every write names what it relies on, and the store refuses it when that has changed. So a scheduler or an agent that is late,
+//! paused or doubled does no harm, and neither has to know whether it is still in charge.
+//!
+//! An agent stops a container for an eviction that names it, and never because a key is missing. Stopping what the store does not
+//! list was the alternative: a restored backup would then end every container that is younger than the backup.
+#![forbid(unsafe_code)]
+
+mod choice;
+mod documents;
+mod explain;
+mod group;
+pub mod keys;
+mod ledger;
+mod rebalance;
+mod reconcile;
+mod rule;
+mod scheduler;
+mod state;
+mod writes;
+
+#[cfg(test)]
+mod tests;
+
+pub use documents::{
+    AWAY, Activity, Eviction, Facts, Failure, Image, Needs, Order, Pin, Place, Plan, Refusal, Report,
+    Request, Reschedule, Role, Tie,
+};
+pub use explain::{explain, explain_refusal};
+pub use group::bound_on;
+pub use ledger::reserved_by_host;
+pub use rebalance::rebalance;
+pub use reconcile::{Agent, Local, LocalCopy, Step, is_superseded, may_run};
+pub use rule::{Rule, RuleError};
+pub use scheduler::Scheduler;
+pub use state::{Container, State, Stored};
+pub use writes::{fence, order, release, retire, submit, withdraw};

@@ -1,0 +1,306 @@
+//! What the agent of a host does next about each container: it compares the state with what its engine has.
+//!
+//! ```text
+//!   placed here ─► (a moved one: fetch the image) ─► take ─► make ─► report ─► (a moved one: start) ─► report each change
+//!   evicted ─► remove ─► confirm             removed by a client ─► forget it in the store ─► drop the record
+//!   here, and unknown to the store (a backup was restored) ─► claim it back
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_wire::transaction::Transaction;
+
+use crate::documents::{Activity, Facts, Failure, Image, Place, Plan, Report, Request, Tie};
+use crate::keys;
+use crate::state::{Container, State};
+use crate::writes::Writes;
+
+/// A container that this host has made for the cluster. The host keeps a record of it on its disk.
+#[derive(Debug, Clone)]
+pub struct LocalCopy {
+    /// That of the place that it was made for.
+    pub generation: u64,
+    /// What the client asked for.
+    pub request: Arc<Request>,
+    /// How it is now; none when a client has removed it.
+    pub facts: Option<Facts>,
+}
+
+/// What a host knows of itself.
+#[derive(Debug, Clone, Default)]
+pub struct Local {
+    /// By their ids.
+    pub copies: BTreeMap<String, LocalCopy>,
+    /// The last step that failed for each container.
+    pub failures: BTreeMap<String, Failure>,
+    /// The ids of the engine's images.
+    pub images: BTreeSet<String>,
+}
+
+/// The next thing to do about a container. When `Fetch`, `Make` or `Start` fails, that goes into [`Local::failures`] with the index
+/// of the container's place.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Step {
+    /// Send this to the store.
+    Write(Transaction),
+    /// Get the image for a container that moves here.
+    Fetch,
+    /// Get the image for a container that may move here. A failure is tried again later.
+    Prefetch(Image),
+    /// Write the record, get the image if need be, and create the container.
+    Make,
+    /// Start it.
+    Start,
+    /// Stop and remove the container if it is there, and drop the record.
+    Remove,
+}
+
+/// The process of a host.
+#[derive(Debug, Clone, Copy)]
+pub struct Agent<'a> {
+    /// The host's id.
+    pub host: &'a str,
+    /// The value of its lease.
+    pub lease: &'a str,
+}
+
+/// The cluster has given the container to another host, or removed it: this copy is not registered and not shown.
+#[must_use]
+pub fn is_superseded(state: &State, id: &str, copy: &Place) -> bool {
+    let place = state
+        .containers
+        .get(id)
+        .and_then(|container| container.place.as_deref());
+    state
+        .eviction(&copy.host, id)
+        .is_some_and(|eviction| eviction.generation >= copy.generation)
+        || place.is_some_and(|place| place != copy && place.generation >= copy.generation)
+}
+
+/// Whether a copy may start after a reboot: the state is as new as this process's lease, and has the container here.
+#[must_use]
+pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
+    let place = state
+        .containers
+        .get(id)
+        .and_then(|container| container.place.as_deref());
+    agent.is_current(state)
+        && place.is_some_and(|place| place.host == agent.host && place.generation == generation)
+}
+
+impl Agent<'_> {
+    /// The state has this process's lease, and so everything that happened before it was taken.
+    #[must_use]
+    pub fn is_current(&self, state: &State) -> bool {
+        state
+            .leases
+            .get(self.host)
+            .is_some_and(|lease| lease == self.lease)
+            && state.hosts.contains_key(self.host)
+    }
+
+    /// The next step for each container that needs one. The caller does one step for a container at a time.
+    #[must_use]
+    pub fn reconcile(&self, state: &State, local: &Local) -> Vec<(String, Step)> {
+        let evicted = state
+            .evictions
+            .keys()
+            .filter(|(host, _)| host == self.host)
+            .map(|(_, id)| id);
+        let concerned = state.containers.iter().filter(|(_, container)| {
+            container.host() == Some(self.host)
+                || container
+                    .plan
+                    .as_ref()
+                    .is_some_and(|plan| plan.standby == self.host)
+        });
+        let ids: BTreeSet<&String> = evicted
+            .chain(concerned.map(|(id, _)| id))
+            .chain(local.copies.keys())
+            .collect();
+        ids.into_iter()
+            .filter_map(|id| Some((id.clone(), self.step(state, local, id)?)))
+            .collect()
+    }
+
+    fn writes(&self) -> Writes {
+        let mut writes = Writes::default();
+        writes.if_lease(self.host, self.lease);
+        writes
+    }
+
+    fn step(&self, state: &State, local: &Local, id: &str) -> Option<Step> {
+        let copy = local.copies.get(id);
+        if let Some(eviction) = state.eviction(self.host, id) {
+            if copy.is_some_and(|copy| copy.generation <= eviction.generation) {
+                return Some(Step::Remove);
+            }
+            let key = keys::eviction(self.host, id);
+            return Some(Step::Write(
+                Writes::default()
+                    .if_still(key.clone(), Some(eviction))
+                    .delete(key)
+                    .done(),
+            ));
+        }
+        if !self.is_current(state) {
+            return None;
+        }
+        let nothing = Container::default();
+        let container = state.containers.get(id).unwrap_or(&nothing);
+        if let Some(copy) = copy.filter(|copy| !self.is_reported(container, copy)) {
+            return self.unknown_copy(id, container, copy);
+        }
+        if container.host() == Some(self.host) {
+            return self.placed_here(state, local, id, container);
+        }
+        let is_standby = container
+            .plan
+            .as_ref()
+            .is_some_and(|plan| plan.standby == self.host);
+        let image = &container.request.as_ref()?.image;
+        (is_standby && !local.images.contains(&image.id)).then(|| Step::Prefetch(image.clone()))
+    }
+
+    fn is_reported(&self, container: &Container, copy: &LocalCopy) -> bool {
+        let place = container.report.as_ref().map(|report| &report.place);
+        place.is_some_and(|place| place.host == self.host && place.generation == copy.generation)
+    }
+
+    /// A copy without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
+    fn unknown_copy(&self, id: &str, container: &Container, copy: &LocalCopy) -> Option<Step> {
+        let Some(facts) = &copy.facts else {
+            return Some(Step::Remove);
+        };
+        let other = container.report.as_ref().map(|report| &report.place);
+        if other.is_some_and(|other| other.generation > copy.generation) {
+            return container.is_settled().then_some(Step::Remove);
+        }
+        let place = Place {
+            host: self.host.to_owned(),
+            generation: copy.generation,
+        };
+        let mut writes = self.writes();
+        writes
+            .if_unchanged(id, container)
+            .if_missing(keys::eviction(self.host, id));
+        if let Some(other) = other.filter(|other| other.host != self.host) {
+            writes.evict(id, other);
+        }
+        let plan = Plan {
+            reasons: vec!["its host had it when the store did not".to_owned()],
+            ..Plan::default()
+        };
+        writes
+            .set(keys::container(id, "plan"), &plan)
+            .set(keys::container(id, "place"), &place);
+        let report = Report {
+            place,
+            is_made: true,
+            facts: Some(facts.clone()),
+        };
+        // The request comes last: without it the scheduler leaves the container alone.
+        writes
+            .set(keys::container(id, "report"), &report)
+            .set(keys::container(id, "request"), &*copy.request);
+        Some(Step::Write(writes.done()))
+    }
+
+    fn placed_here(&self, state: &State, local: &Local, id: &str, container: &Container) -> Option<Step> {
+        let (request, place) = (container.request.as_ref()?, container.place.as_ref()?);
+        let copy = local.copies.get(id).filter(|_| container.is_taken());
+        let is_removed = copy.map_or(container.is_settled(), |copy| copy.facts.is_none());
+        if is_removed {
+            return Some(Step::Write(
+                self.writes().if_unchanged(id, container).forget(id).done(),
+            ));
+        }
+        let is_unstarted = copy.is_none_or(|copy| {
+            copy.facts
+                .as_ref()
+                .is_some_and(|facts| facts.activity == Activity::Created)
+        });
+        if let Some(failure) = local
+            .failures
+            .get(id)
+            .filter(|failure| failure.place == place.index && is_unstarted)
+        {
+            let key = keys::container(id, "failure");
+            let is_news = container.failed().is_none();
+            return is_news
+                .then(|| Step::Write(self.writes().if_placed(id, container).set(key, failure).done()));
+        }
+        if !container.is_taken() {
+            // The old copy is given up as late as can be: its host may come back meanwhile.
+            if container.facts().is_some() && !local.images.contains(&request.image.id) {
+                return Some(Step::Fetch);
+            }
+            return self.take(state, id, container).map(Step::Write);
+        }
+        let Some(facts) = copy.and_then(|copy| copy.facts.as_ref()) else {
+            return self
+                .are_ready(state, local, container, false)
+                .then_some(Step::Make);
+        };
+        let is_due = is_unstarted && container.plan.as_ref().is_some_and(|plan| plan.starts);
+        let mut facts = facts.clone();
+        if is_due {
+            facts.activity = Activity::Running;
+        }
+        let is_stale_failure = container.failed().is_some() && !is_unstarted;
+        if container.is_settled() && container.facts() == Some(&facts) && !is_stale_failure {
+            return (is_due && self.are_ready(state, local, container, true)).then_some(Step::Start);
+        }
+        let report = Report {
+            place: Place::clone(place),
+            is_made: true,
+            facts: Some(facts),
+        };
+        let mut writes = self.writes();
+        writes
+            .if_placed(id, container)
+            .set(keys::container(id, "report"), &report);
+        if is_stale_failure {
+            writes.delete(keys::container(id, "failure"));
+        }
+        Some(Step::Write(writes.done()))
+    }
+
+    /// Becomes the host with the copy. From then on the container does not go back to the host before.
+    fn take(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
+        let (place, plan) = (container.place.as_ref()?, container.plan.as_ref()?);
+        let mut writes = self.writes();
+        writes.if_unchanged(id, container);
+        if let Some(old) = container.report.as_ref().map(|report| &report.place) {
+            if !plan.is_final {
+                writes.evict(id, old);
+            } else if state.eviction(&old.host, id).is_none() {
+                writes.if_missing(keys::eviction(&old.host, id));
+            } else if state.is_lost(&old.host) && !state.registrations.contains_key(&old.host) {
+                writes.if_gone(&old.host);
+            } else {
+                return None;
+            }
+        }
+        let report = Report {
+            place: Place::clone(place),
+            is_made: false,
+            facts: container.facts().cloned(),
+        };
+        Some(writes.set(keys::container(id, "report"), &report).done())
+    }
+
+    /// Whether the containers that this one names are made, or also started, as far as they move here with it.
+    fn are_ready(&self, state: &State, local: &Local, container: &Container, are_started: bool) -> bool {
+        let ties = container.needs().into_iter().flat_map(|needs| &needs.ties);
+        let mut named = ties
+            .filter_map(Tie::container)
+            .filter_map(|id| Some((id, state.containers.get(id)?)));
+        named.all(|(id, other)| {
+            let facts = local.copies.get(id).and_then(|copy| copy.facts.as_ref());
+            let is_due = are_started && other.plan.as_ref().is_some_and(|plan| plan.starts);
+            facts.is_some_and(|facts| other.is_taken() && !(is_due && facts.activity == Activity::Created))
+        })
+    }
+}

@@ -1,0 +1,187 @@
+//! Classic Swarm's expressions: `storage==ssd`, `node!=db*`, `zone==~/^eu-/`.
+
+use std::fmt;
+
+use regex::bytes::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+
+/// Bytes that a compiled pattern may take; every host compiles it.
+const LARGEST_PATTERN: usize = 256 << 10;
+
+/// A condition on a key. A missing key has the empty value.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Rule {
+    text: String,
+    key: String,
+    is_negated: bool,
+    is_soft: bool,
+    pattern: Pattern,
+}
+
+#[derive(Debug, Clone)]
+enum Pattern {
+    Exact(String),
+    Regex(Regex),
+}
+
+/// Why a text is no rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?}: {why}")]
+pub struct RuleError {
+    text: String,
+    why: String,
+}
+
+impl Rule {
+    /// Reads `KEY==VALUE`, `KEY=VALUE` or `KEY!=VALUE`. The value may have `*`, or be a `/regex/`; `~` before it makes the rule soft.
+    ///
+    /// # Errors
+    /// When a part is missing, or the regular expression is none.
+    pub fn parse(text: &str) -> Result<Self, RuleError> {
+        let wrong = |why: &str| RuleError {
+            text: text.to_owned(),
+            why: why.to_owned(),
+        };
+        let form = || wrong("write KEY==VALUE or KEY!=VALUE");
+        let (key, value) = text.split_once('=').ok_or_else(form)?;
+        let (key, is_negated, value) = match key.strip_suffix('!') {
+            Some(key) => (key, true, value),
+            None => (key, false, value.strip_prefix('=').unwrap_or(value)),
+        };
+        let (key, value) = (key.trim(), value.trim());
+        let (is_soft, value) = value
+            .strip_prefix('~')
+            .map_or((false, value), |rest| (true, rest));
+        let is_of_key = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
+        if key.is_empty() || value.is_empty() || value.starts_with('=') || !key.chars().all(is_of_key) {
+            return Err(form());
+        }
+        let compile = |source: &str| {
+            let built = RegexBuilder::new(source)
+                .unicode(false)
+                .size_limit(LARGEST_PATTERN)
+                .build();
+            built.map(Pattern::Regex).map_err(|error| {
+                let words = error.to_string();
+                wrong(words.lines().next_back().unwrap_or_default())
+            })
+        };
+        let pattern = match value.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')) {
+            Some(source) => compile(source)?,
+            None if value.contains('*') => {
+                let parts: Vec<String> = value.split('*').map(regex::escape).collect();
+                compile(&format!("^{}$", parts.join(".*")))?
+            }
+            None => Pattern::Exact(value.to_owned()),
+        };
+        Ok(Self {
+            text: text.trim().to_owned(),
+            key: key.to_owned(),
+            is_negated,
+            is_soft,
+            pattern,
+        })
+    }
+
+    /// What it is about.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// It is dropped when no host fits it.
+    #[must_use]
+    pub fn is_soft(&self) -> bool {
+        self.is_soft
+    }
+
+    /// Whether it holds where the key has these values.
+    pub fn holds<'a>(&self, mut values: impl Iterator<Item = &'a str>) -> bool {
+        let is_found = values.any(|value| match &self.pattern {
+            Pattern::Exact(wanted) => wanted == value,
+            Pattern::Regex(regex) => regex.is_match(value.as_bytes()),
+        });
+        is_found != self.is_negated
+    }
+
+    /// It says where something must not be.
+    pub(crate) fn is_negated(&self) -> bool {
+        self.is_negated
+    }
+}
+
+impl PartialEq for Rule {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl TryFrom<String> for Rule {
+    type Error = RuleError;
+
+    fn try_from(text: String) -> Result<Self, RuleError> {
+        Self::parse(&text)
+    }
+}
+
+impl From<Rule> for String {
+    fn from(rule: Rule) -> Self {
+        rule.text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Rule;
+
+    #[test]
+    fn rules_are_read_as_classic_swarm_wrote_them() {
+        for (text, value, holds) in [
+            ("storage==ssd", "ssd", true),
+            ("storage=ssd", "ssd", true),
+            ("storage == ssd", "ssd", true),
+            ("storage==ssd", "SSD", false),
+            ("storage!=ssd", "ssd", false),
+            ("storage!=ssd", "", true),
+            ("zone==us*", "us-east", true),
+            ("zone==us*", "aus", false),
+            ("zone==a.b*", "axb", false),
+            ("zone==Zürich*", "Zürich 1", true),
+            ("node==/(?i)^node[12]$/", "Node2", true),
+            (r"node!=/\d/", "a1", false),
+            ("zone==~eu", "eu", true),
+        ] {
+            let rule = Rule::parse(text).expect(text);
+            assert_eq!(rule.holds([value].into_iter()), holds, "{text} with {value}");
+            assert_eq!(rule.is_soft(), text.contains('~'));
+        }
+    }
+
+    #[test]
+    fn what_is_no_rule_is_refused_with_its_text() {
+        for text in [
+            "",
+            "ssd",
+            "==ssd",
+            "a==",
+            "a==~",
+            "a===b",
+            "a>=3",
+            "a==/(/",
+            "a==/(x{999}){999}/",
+        ] {
+            let refused = Rule::parse(text).expect_err(text).to_string();
+            assert!(
+                refused.starts_with(&format!("{text:?}: ")) && !refused.contains('\n'),
+                "{refused}"
+            );
+        }
+    }
+}

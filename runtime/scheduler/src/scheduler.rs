@@ -1,0 +1,137 @@
+//! The scheduler. Every host has one; that of the host which the key `scheduler` names decides, and the others wait.
+//!
+//! ```text
+//!   waits ──(the key is free, its host is lost, or a client of this host gets no answer)──► writes the key
+//!     ▲                                                                                          │
+//!     └──(another host has written it)── decides, on condition of the key's index ◄──(sees it)───┘
+//! ```
+//!
+//! A scheduler that sees its own key has seen every write of all earlier ones, and later writes of theirs are refused. So when an
+//! answer stays out it writes the key anew: the doubtful write is then in the state, or void.
+
+mod moves;
+mod requests;
+mod round;
+mod timers;
+
+use berth_wire::transaction::Transaction;
+
+use crate::documents::Role;
+use crate::keys;
+use crate::state::State;
+use crate::writes::Writes;
+use round::Round;
+use timers::{Timer, Timers};
+
+/// Milliseconds that each host waits longer than the one before it to become the scheduler, so that few try at once.
+const TURN: u64 = 500;
+/// Hosts behind this one in that order wait no longer than it does.
+const LAST_TURN: u64 = 10;
+/// Milliseconds after which a request without an answer shows that the scheduler is gone, though its lease is not.
+const UNANSWERED: u64 = 2_500;
+
+/// The scheduler of one process.
+#[derive(Debug)]
+pub struct Scheduler {
+    role: Role,
+    /// The term of the last decisions.
+    term: Option<u64>,
+    /// A term in which the answer to a write stayed out.
+    doubted: Option<u64>,
+    timers: Timers,
+    /// The version of the state for which there was nothing to do.
+    idle: Option<u64>,
+}
+
+impl Scheduler {
+    /// For a host whose lease has this value.
+    #[must_use]
+    pub fn new(host: &str, lease: &str) -> Self {
+        Self {
+            role: Role {
+                host: host.to_owned(),
+                lease: lease.to_owned(),
+            },
+            term: None,
+            doubted: None,
+            timers: Timers::default(),
+            idle: None,
+        }
+    }
+
+    /// What to write now; `now` is in milliseconds of a clock that never goes back. The transactions may be sent in any order, or
+    /// at once. Before the next call each must be refused or be in the state; else [`Self::doubt`] has to be called.
+    pub fn decide(&mut self, state: &State, now: u64) -> Vec<Transaction> {
+        if self.idle == Some(state.version) && self.next_look().is_none_or(|due| now < due) {
+            return Vec::new();
+        }
+        self.timers.begin(now);
+        let losses = self.timers.losses(state);
+        let own = state.scheduler.as_ref().filter(|role| *role.value == self.role);
+        let term = own
+            .map(|role| role.index)
+            .filter(|term| self.doubted != Some(*term));
+        self.term = term;
+        let has_lease = state.leases.get(&self.role.host) == Some(&self.role.lease);
+        let transactions = if !has_lease || !state.hosts.contains_key(&self.role.host) {
+            Vec::new()
+        } else if term.is_some() {
+            Round::new(state, &mut self.timers, losses).decide()
+        } else if own.is_some() || self.is_its_turn(state) {
+            let mut writes = Writes::default();
+            writes.if_still(keys::scheduler(), state.scheduler.as_ref());
+            vec![writes.set(keys::scheduler(), &self.role).done()]
+        } else {
+            Vec::new()
+        };
+        self.timers.end();
+        self.idle = transactions.is_empty().then_some(state.version);
+        transactions
+    }
+
+    /// Nobody knows what has become of one of the last transactions.
+    pub fn doubt(&mut self) {
+        self.doubted = self.term.or(self.doubted);
+        self.idle = None;
+    }
+
+    /// When [`Self::decide`] is to be called though the state stays the same.
+    #[must_use]
+    pub fn next_look(&self) -> Option<u64> {
+        self.timers.due()
+    }
+
+    fn is_its_turn(&mut self, state: &State) -> bool {
+        let term = state.scheduler.as_ref().map_or(0, |role| role.index);
+        let is_held = state
+            .scheduler
+            .as_ref()
+            .is_some_and(|role| state.leases.get(&role.host) == Some(&role.lease));
+        if is_held {
+            let unanswered = state.containers.values().filter(|one| one.plan.is_none());
+            let asked = unanswered.filter_map(|one| {
+                one.request
+                    .as_ref()
+                    .filter(|request| request.asked == self.role.host)
+            });
+            let oldest = asked.map(|request| request.index).min();
+            return oldest.is_some_and(|request| {
+                self.timers
+                    .has_lasted(Timer::Unanswered(term, request), UNANSWERED)
+            });
+        }
+        let rank = |id: &str| {
+            state
+                .hosts
+                .get(id)
+                .map(|host| (!host.is_member, host.since, &host.id))
+        };
+        let own = rank(&self.role.host);
+        let before = state
+            .hosts
+            .keys()
+            .filter(|id| state.is_ready(id) && rank(id) < own);
+        let turn = u64::try_from(before.count()).unwrap_or(LAST_TURN).min(LAST_TURN);
+        self.timers.has_lasted(Timer::Vacant(term), turn * TURN)
+    }
+}

@@ -1,0 +1,416 @@
+//! Groups that have a host, and may need another one.
+//!
+//! ```text
+//!   fail-over   the lease ends ─► registrations go ─► new place ─► the new host takes it, and evicts the old copy ─► starts
+//!   return      the old host is back before that take: the place is its own again, and nothing was stopped
+//!   hand-over   the new host fetches the image ─► new place and eviction ─► the old host has removed its copy ─► take ─► starts
+//! ```
+
+use berth_wire::cluster::Availability;
+
+use super::round::Round;
+use super::timers::Timer;
+use crate::choice::{Check, Choice, Demand};
+use crate::documents::{Place, Plan};
+use crate::group::{Group, Member};
+use crate::keys;
+use crate::writes::Writes;
+
+/// Containers of one transaction. The store takes 100 conditions and writes; a container needs seven at most.
+const MOST_MOVED: usize = 13;
+/// Milliseconds after which a host tries again that could not make a container, where no other one fits.
+const RETRY: u64 = 10_000;
+
+impl<'a> Round<'a, '_> {
+    pub(super) fn see_to_group(&mut self, group: &Group<'a>) {
+        let (state, home) = (self.state, group.home());
+        if !group.is_settled() {
+            self.mark_moving(group);
+        }
+        if let Some(holder) = self.returned_holder(group) {
+            let reasons = vec![format!(
+                "{} was back before another host had started it",
+                state.host_name(holder)
+            )];
+            return self.relocate(group, holder, &reasons);
+        }
+        if state.is_lost(home) {
+            return self.fail_over(group);
+        }
+        if let Some(member) = group
+            .members
+            .iter()
+            .find(|member| member.container.failed().is_some())
+        {
+            return self.avoid_failure(group, *member);
+        }
+        if group.members.iter().any(|member| member.place.host != home) {
+            return self.gather(group);
+        }
+        if !group.is_settled() {
+            return;
+        }
+        let order = group
+            .members
+            .iter()
+            .find_map(|member| member.container.order.as_ref());
+        match order {
+            Some(order) => self.hand_over(group, Some(&order.value.to)),
+            None if state.availability(home) == Availability::Drain => self.hand_over(group, None),
+            None => self.rest(group, ""),
+        }
+    }
+
+    fn mark_moving(&mut self, group: &Group<'a>) {
+        self.moving.extend(group.members.iter().map(|member| member.id));
+    }
+
+    fn demand_of(&self, group: &Group<'a>) -> Demand<'a> {
+        Demand::new(
+            &self.ledger,
+            group.members.iter().map(|member| (member.id, member.container)),
+        )
+    }
+
+    /// The host that still has all copies of a group that was placed elsewhere, if it is back.
+    fn returned_holder(&self, group: &Group<'a>) -> Option<&'a str> {
+        let holder = intact_copy(&group.first())?.host.as_str();
+        let has_all = group
+            .members
+            .iter()
+            .all(|member| intact_copy(member).is_some_and(|copy| copy.host == holder));
+        let is_elsewhere = group.members.iter().any(|member| member.place.host != holder);
+        (has_all && is_elsewhere && self.state.is_ready(holder)).then_some(holder)
+    }
+
+    fn fail_over(&mut self, group: &Group<'a>) {
+        let (state, home) = (self.state, group.home());
+        let name = state.host_name(home);
+        let bound = group
+            .bound()
+            .filter(|_| group.members.iter().any(|member| member.container.is_settled()));
+        if bound.is_some() || group.is_settled() && !group.fails_over() {
+            if !state.hosts.contains_key(home) {
+                return self.forget(group);
+            }
+            let why = bound.unwrap_or_else(|| {
+                let runs = group.members.iter().any(Member::runs);
+                if runs {
+                    "no restart policy"
+                } else {
+                    "it does not run"
+                }
+                .to_owned()
+            });
+            return self.wait(group, &format!("waits for host {name}: {why}"));
+        }
+        self.mark_moving(group);
+        if self.losses.en_masse.contains(home) {
+            return self.wait(
+                group,
+                &format!("waits a minute for host {name}: most hosts have vanished at once"),
+            );
+        }
+        if self.losses.fresh.contains(home) {
+            return;
+        }
+        let mut choice = self.choose_for(group, Vec::new());
+        match choice.host {
+            Some(host) => {
+                choice
+                    .reasons
+                    .insert(0, format!("moved from {name}, which was lost"));
+                self.relocate(group, host, &choice.reasons);
+            }
+            None => self.wait(group, &format!("waits: {}", choice.refusal())),
+        }
+    }
+
+    /// The containers of a host that an operator has removed went with it.
+    fn forget(&mut self, group: &Group<'a>) {
+        for member in &group.members {
+            let mut writes = self.writes();
+            writes.if_missing(keys::of("hosts", group.home()));
+            self.send(writes.retire(member.id, member.container));
+        }
+    }
+
+    /// A new host: one that has not failed, with the same ports, and with the images at hand.
+    fn choose_for(&self, group: &Group<'a>, musts: Vec<Check<'a>>) -> Choice<'a> {
+        let plans = || {
+            group
+                .members
+                .iter()
+                .filter_map(|member| member.container.plan.as_ref())
+        };
+        let mut demand = self.demand_of(group);
+        demand.musts = musts;
+        let failed = plans()
+            .flat_map(|plan| plan.value.failed.keys())
+            .map(String::as_str);
+        let chosen = group.members.iter().flat_map(|member| &member.facts.chosen_ports);
+        let standby = plans().map(|plan| plan.value.standby.as_str());
+        demand.wishes = vec![
+            Check::Outside("has not failed with it".to_owned(), failed.collect()),
+            Check::Ports(chosen.map(String::as_str).collect()),
+            Check::Images,
+            Check::Among("stand-by".to_owned(), standby.collect()),
+        ];
+        demand.choose(&self.ledger)
+    }
+
+    /// The new host of a group could not make or start a member.
+    fn avoid_failure(&mut self, group: &Group<'a>, member: Member<'a>) {
+        self.mark_moving(group);
+        let message = member.container.failed().map_or("", |failure| &failure.message);
+        let plans = group
+            .members
+            .iter()
+            .filter_map(|member| member.container.plan.as_ref());
+        let failed = plans
+            .flat_map(|plan| plan.value.failed.keys())
+            .chain([&member.place.value.host]);
+        let others = Check::Outside(message.to_owned(), failed.map(String::as_str).collect());
+        let choice = self.choose_for(group, vec![others]);
+        if let Some(host) = choice.host.filter(|_| group.bound().is_none()) {
+            return self.relocate(group, host, &choice.reasons);
+        }
+        if !self.timers.has_lasted(Timer::Failed(member.place.index), RETRY) {
+            let host = self.state.host_name(&member.place.host);
+            let waits = format!("waits: {host} tries again: {message}");
+            return self.replan(member.id, member.container, |plan| plan.waits = waits);
+        }
+        // The same place under a new index is a new try.
+        let mut plan = member.container.planned();
+        plan.failed.clear();
+        let mut writes = self.writes();
+        writes
+            .if_placed(member.id, member.container)
+            .set(keys::container(member.id, "plan"), &plan);
+        self.send(writes.set(keys::container(member.id, "place"), &**member.place));
+    }
+
+    /// The first transactions of a move were written and the others were not.
+    fn gather(&mut self, group: &Group<'a>) {
+        let home = vec![Check::Among(
+            "has a part of its group".to_owned(),
+            vec![group.home()],
+        )];
+        let mut choice = self.choose_for(group, home);
+        if choice.host.is_none() && group.bound().is_none() {
+            choice = self.choose_for(group, Vec::new());
+        }
+        if let Some(host) = choice.host {
+            self.relocate(group, host, &choice.reasons);
+        }
+    }
+
+    /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
+    fn hand_over(&mut self, group: &Group<'a>, to: Option<&'a str>) {
+        let (state, home) = (self.state, group.home());
+        let idle = (!group.members.iter().any(Member::is_handed_over)).then(|| {
+            let runs = group.members.iter().any(Member::runs);
+            if runs {
+                "a client waits for it (--rm)"
+            } else {
+                "it does not run"
+            }
+            .to_owned()
+        });
+        let mut musts = vec![Check::Outside("another host".to_owned(), vec![home])];
+        musts.extend(to.map(|to| Check::Among("the host that was asked for".to_owned(), vec![to])));
+        let mut choice = self.choose_for(group, musts);
+        let stays = group.bound().or(idle);
+        let Some(host) = choice.host.filter(|_| stays.is_none()) else {
+            self.drop_orders(group);
+            return self.rest(group, &stays.unwrap_or_else(|| choice.refusal()));
+        };
+        self.mark_moving(group);
+        if !group
+            .members
+            .iter()
+            .all(|member| state.has_image(host, &member.request.image.id))
+        {
+            let waits = format!("waits for {} to fetch its image", state.host_name(host));
+            return self.settle_plans(group, host, &waits, "");
+        }
+        if state.is_ready(home) && !self.has_newcomer(group) && self.handing_over.insert(home) {
+            let why = if to.is_some() {
+                "to even out the hosts"
+            } else {
+                "which was drained"
+            };
+            choice
+                .reasons
+                .insert(0, format!("moved from {}, {why}", state.host_name(home)));
+            self.relocate(group, host, &choice.reasons);
+        }
+    }
+
+    /// The host of a group is making a container that will belong to it.
+    fn has_newcomer(&self, group: &Group<'a>) -> bool {
+        let residents = self
+            .ledger
+            .account(group.home())
+            .into_iter()
+            .flat_map(|account| &account.residents);
+        let unmade = residents.filter(|(_, container)| container.facts().is_none());
+        let mut ties = unmade
+            .filter_map(|(_, container)| container.needs())
+            .flat_map(|needs| &needs.ties);
+        ties.any(|tie| {
+            let mut members = group.members.iter();
+            members.any(|member| member.facts.needs.ties.contains(tie) || tie.container() == Some(member.id))
+        })
+    }
+
+    fn drop_orders(&mut self, group: &Group<'a>) {
+        for member in group
+            .members
+            .iter()
+            .filter(|member| member.container.order.is_some())
+        {
+            let key = keys::container(member.id, "order");
+            let mut writes = self.writes();
+            self.send(
+                writes
+                    .if_still(key.clone(), member.container.order.as_ref())
+                    .delete(key),
+            );
+        }
+    }
+
+    /// A group stays where it is. If it would fail over, another host keeps its images.
+    fn rest(&mut self, group: &Group<'a>, stays: &str) {
+        let (state, home) = (self.state, group.home());
+        let known = group
+            .first()
+            .container
+            .plan
+            .as_ref()
+            .map_or("", |plan| &plan.value.standby);
+        let standby = if group.bound().is_some() || !group.fails_over() {
+            ""
+        } else if known != home && state.is_ready(known) && state.availability(known) == Availability::Active
+        {
+            known
+        } else {
+            let mut demand = self.demand_of(group);
+            demand.musts.push(Check::Outside(String::new(), vec![home]));
+            demand.is_standby = true;
+            let host = demand.choose(&self.ledger).host.unwrap_or_default();
+            if let Some(account) = self.ledger.account_mut(host) {
+                account.standing_by += group.members.len();
+            }
+            host
+        };
+        self.settle_plans(group, standby, "", stays);
+    }
+
+    fn settle_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
+        for member in &group.members {
+            // Nearly all plans are right, in each round.
+            let is_right =
+                member.container.plan.as_ref().is_some_and(|plan| {
+                    (&*plan.standby, &*plan.waits, &*plan.stays) == (standby, waits, stays)
+                });
+            if !is_right {
+                self.replan(member.id, member.container, |plan| {
+                    (plan.standby, plan.waits, plan.stays) =
+                        (standby.to_owned(), waits.to_owned(), stays.to_owned());
+                });
+            }
+        }
+    }
+
+    fn wait(&mut self, group: &Group<'a>, waits: &str) {
+        for member in &group.members {
+            self.replan(member.id, member.container, |plan| {
+                waits.clone_into(&mut plan.waits)
+            });
+        }
+    }
+
+    /// Gives the members that are elsewhere a place on a host.
+    fn relocate(&mut self, group: &Group<'a>, host: &'a str, reasons: &[String]) {
+        let state = self.state;
+        self.mark_moving(group);
+        let moved: Vec<&Member<'a>> = group
+            .members
+            .iter()
+            .filter(|member| member.place.host != host)
+            .collect();
+        let lost = moved
+            .iter()
+            .map(|member| member.place.value.host.as_str())
+            .filter(|from| state.is_lost(from));
+        if lost.filter(|from| !self.unregister(from)).count() > 0 {
+            return;
+        }
+        let is_failover = state.is_lost(group.home());
+        let demand = self.demand_of(group);
+        for members in moved.chunks(MOST_MOVED) {
+            let mut writes = self.writes_to(host);
+            for member in members {
+                let chosen = Check::Ports(member.facts.chosen_ports.iter().map(String::as_str).collect());
+                let account = self.ledger.account(host);
+                let plan = Plan {
+                    reasons: reasons.to_vec(),
+                    starts: if is_failover {
+                        member.fails_over()
+                    } else {
+                        member.is_handed_over()
+                    },
+                    keeps_ports: account.is_some_and(|account| demand.holds(&chosen, &self.ledger, account)),
+                    ..Plan::default()
+                };
+                self.write_move(&mut writes, member, host, plan);
+                self.ledger.add(host, member.id, member.container);
+            }
+            self.send(&mut writes);
+        }
+    }
+
+    fn write_move(&self, writes: &mut Writes, member: &Member<'a>, host: &str, mut plan: Plan) {
+        let (id, container, from) = (member.id, member.container, &member.place.host);
+        let before = container.planned();
+        writes.if_unchanged(id, container);
+        let is_lost = self.state.is_lost(from);
+        if is_lost {
+            writes.if_gone(from);
+        }
+        // A host that is there removes its copy before the next one takes over.
+        let evicts = !is_lost && container.is_taken();
+        let back = intact_copy(member).filter(|copy| copy.host == host);
+        let place = back.cloned().unwrap_or_else(|| Place {
+            host: host.to_owned(),
+            generation: member.place.generation + 1,
+        });
+        plan.from.clone_from(from);
+        plan.is_final = evicts || before.is_final && !container.is_taken();
+        if let Some(failure) = container.failed() {
+            plan.failed = before.failed;
+            plan.failed.insert(from.clone(), failure.message.clone());
+        }
+        writes
+            .set(keys::container(id, "plan"), &plan)
+            .set(keys::container(id, "place"), &place);
+        if evicts {
+            writes.evict(id, member.place);
+        }
+        if container.order.is_some() {
+            writes.delete(keys::container(id, "order"));
+        }
+    }
+}
+
+/// The place of a member's copy, if that was made and nothing has evicted it.
+fn intact_copy<'a>(member: &Member<'a>) -> Option<&'a Place> {
+    let container = member.container;
+    let is_evicted = !container.is_taken() && container.plan.as_ref().is_some_and(|plan| plan.is_final);
+    let report = container
+        .report
+        .as_ref()
+        .filter(|report| report.is_made && !is_evicted)?;
+    Some(&report.value.place)
+}

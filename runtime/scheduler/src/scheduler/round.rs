@@ -1,0 +1,131 @@
+//! One look at the whole state: first the groups that have to move, then the new requests.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::Transaction;
+
+use super::timers::{Losses, Timers};
+use crate::documents::Plan;
+use crate::group::groups;
+use crate::keys;
+use crate::ledger::Ledger;
+use crate::state::{Container, State};
+use crate::writes::Writes;
+
+/// Transactions of one round; the rest is decided in the next one.
+const MOST_TRANSACTIONS: usize = 1_000;
+
+/// What a round knows and has decided. Room that it frees is not given away before the next round: the store may refuse that move.
+#[derive(Debug)]
+pub(super) struct Round<'a, 't> {
+    pub(super) state: &'a State,
+    pub(super) ledger: Ledger<'a>,
+    pub(super) timers: &'t mut Timers,
+    pub(super) losses: Losses,
+    /// Containers that are on their way to another host, or are about to be.
+    pub(super) moving: BTreeSet<&'a str>,
+    /// Hosts that are handing a group over: one at a time, so that a service loses one copy at a time.
+    pub(super) handing_over: BTreeSet<&'a str>,
+    /// Lost hosts whose registrations this round removes.
+    unregistered: BTreeSet<&'a str>,
+    transactions: Vec<Transaction>,
+}
+
+impl<'a, 't> Round<'a, 't> {
+    pub(super) fn new(state: &'a State, timers: &'t mut Timers, losses: Losses) -> Self {
+        let on_the_way = state.containers.values().filter(|one| {
+            !one.is_settled() && one.failed().is_none() && one.host().is_some_and(|host| state.is_ready(host))
+        });
+        Self {
+            state,
+            ledger: Ledger::of(state),
+            timers,
+            losses,
+            moving: BTreeSet::new(),
+            handing_over: on_the_way
+                .filter_map(|one| Some(one.plan.as_ref()?.from.as_str()))
+                .collect(),
+            unregistered: BTreeSet::new(),
+            transactions: Vec::new(),
+        }
+    }
+
+    pub(super) fn decide(mut self) -> Vec<Transaction> {
+        self.see_to_evictions();
+        for group in groups(self.state.containers.iter()) {
+            self.see_to_group(&group);
+        }
+        self.see_to_requests();
+        self.transactions.truncate(MOST_TRANSACTIONS);
+        self.transactions
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.transactions.len() >= MOST_TRANSACTIONS
+    }
+
+    /// A transaction that only this term's scheduler can write.
+    pub(super) fn writes(&self) -> Writes {
+        let mut writes = Writes::default();
+        writes.if_still(keys::scheduler(), self.state.scheduler.as_ref());
+        writes
+    }
+
+    /// The same for a move to a host, which has to be as it was seen.
+    pub(super) fn writes_to(&self, host: &str) -> Writes {
+        let mut writes = self.writes();
+        writes.if_lease(host, self.state.leases.get(host).map_or("", String::as_str));
+        writes.if_still(keys::of("settings", host), self.state.settings.get(host));
+        writes
+    }
+
+    pub(super) fn send(&mut self, writes: &mut Writes) {
+        self.transactions.push(writes.done());
+    }
+
+    /// Changes the plan of a container, if that is a change.
+    pub(super) fn replan(&mut self, id: &str, container: &Container, change: impl FnOnce(&mut Plan)) {
+        let mut plan = container.planned();
+        change(&mut plan);
+        if container.plan.as_deref() != Some(&plan) {
+            let mut writes = self.writes();
+            self.send(
+                writes
+                    .if_placed(id, container)
+                    .set(keys::container(id, "plan"), &plan),
+            );
+        }
+    }
+
+    /// Removes the registrations of a lost host, by ending the lease that they hang on. True when it has none.
+    pub(super) fn unregister(&mut self, host: &'a str) -> bool {
+        let Some(lease) = self.state.registrations.get(host) else {
+            return true;
+        };
+        if self.unregistered.insert(host) {
+            let note = keys::of("registrations", host);
+            let mut writes = self.writes();
+            writes
+                .if_missing(keys::of("leases", host))
+                .if_still(note.clone(), Some(lease));
+            self.send(writes.delete(String::clone(lease)).delete(note));
+        }
+        false
+    }
+
+    /// A lost host carries no eviction out, and one that has left the cluster never will.
+    fn see_to_evictions(&mut self) {
+        let state = self.state;
+        for ((host, id), eviction) in &state.evictions {
+            if !state.is_lost(host) || !self.unregister(host) || state.hosts.contains_key(host) {
+                continue;
+            }
+            let key = keys::eviction(host, id);
+            let mut writes = self.writes();
+            writes
+                .if_missing(keys::of("hosts", host))
+                .if_still(key.clone(), Some(eviction));
+            self.send(writes.delete(key));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! For how long the scheduler has seen something. A timer runs as long as each round asks for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::state::State;
+
+/// Milliseconds between the end of a lease and the first move: leases that end together are seen one after the other.
+const SETTLING: u64 = 250;
+/// Milliseconds for which nothing moves after more than half of the hosts have vanished.
+const MASS_LOSS: u64 = 60_000;
+
+/// What is timed. The numbers are indexes of the store, which tell one case from the next.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Timer {
+    /// A host has no lease.
+    Lost(String),
+    /// No host schedules after this term.
+    Vacant(u64),
+    /// In a term, a request has no answer.
+    Unanswered(u64, u64),
+    /// No host fits a request.
+    Unfit(u64),
+    /// The host of a place has not taken it.
+    Untaken(u64),
+    /// The host of a place has failed, and no other one fits.
+    Failed(u64),
+}
+
+/// The hosts without a lease, as far as their containers may move.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    /// Those whose lease has only just ended.
+    pub(super) fresh: BTreeSet<String>,
+    /// Those that vanished with most of the others: that is a network, and not so many deaths.
+    pub(super) en_masse: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    now: u64,
+    /// When each began, as of the last round and of this one.
+    before: BTreeMap<Timer, u64>,
+    running: BTreeMap<Timer, u64>,
+    due: Option<u64>,
+}
+
+impl Timers {
+    pub(super) fn begin(&mut self, now: u64) {
+        self.now = now;
+        self.due = None;
+        self.before = std::mem::take(&mut self.running);
+    }
+
+    pub(super) fn end(&mut self) {
+        self.before.clear();
+    }
+
+    /// When the next one runs out.
+    pub(super) fn due(&self) -> Option<u64> {
+        self.due
+    }
+
+    pub(super) fn has_lasted(&mut self, timer: Timer, span: u64) -> bool {
+        let since = self.before.get(&timer).copied().unwrap_or(self.now);
+        let end = *self.running.entry(timer).or_insert(since) + span;
+        if self.now < end {
+            self.due = Some(self.due.map_or(end, |due| due.min(end)));
+        }
+        self.now >= end
+    }
+
+    /// Every host times the losses, so that one that becomes the scheduler knows how old they are.
+    pub(super) fn losses(&mut self, state: &State) -> Losses {
+        let mut losses = Losses::default();
+        let mut old = 0;
+        for host in state.hosts.keys().filter(|host| state.is_lost(host)) {
+            if self.has_lasted(Timer::Lost(host.clone()), MASS_LOSS) {
+                old += 1;
+                continue;
+            }
+            if !self.has_lasted(Timer::Lost(host.clone()), SETTLING) {
+                losses.fresh.insert(host.clone());
+            }
+            losses.en_masse.insert(host.clone());
+        }
+        if losses.en_masse.len() * 2 <= state.hosts.len() - old {
+            losses.en_masse.clear();
+        }
+        losses
+    }
+}

@@ -1,0 +1,281 @@
+//! Everything below the cluster's directory, as one host has followed it so far. A copy is cheap.
+//!
+//! The keys of one transaction arrive one after the other, so that a state may show the first half of one. Transactions order their
+//! writes for that: an eviction before the report that replaces a copy, a plan before its place.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, HostSettings, HostStatus, Strategy};
+use imbl::OrdMap;
+use serde::de::DeserializeOwned;
+
+use crate::documents::{
+    AWAY, Activity, Eviction, Facts, Failure, Needs, Order, Place, Plan, Refusal, Report, Request, Role,
+};
+
+/// A document with the index of the write that made it.
+#[derive(Debug)]
+pub struct Stored<T> {
+    /// The index.
+    pub index: u64,
+    /// The document.
+    pub value: Arc<T>,
+}
+
+impl<T> Clone for Stored<T> {
+    fn clone(&self) -> Self {
+        Self {
+            index: self.index,
+            value: Arc::clone(&self.value),
+        }
+    }
+}
+
+impl<T> Deref for Stored<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+/// The documents about one container.
+#[derive(Debug, Clone, Default)]
+pub struct Container {
+    /// What the client asked for.
+    pub request: Option<Stored<Request>>,
+    /// Its host.
+    pub place: Option<Stored<Place>>,
+    /// What else the scheduler says.
+    pub plan: Option<Stored<Plan>>,
+    /// Its copy.
+    pub report: Option<Stored<Report>>,
+    /// The last failure of a host.
+    pub failure: Option<Stored<Failure>>,
+    /// Where an operator wants it.
+    pub order: Option<Stored<Order>>,
+}
+
+impl Container {
+    /// How it was last seen; none before it was first made.
+    #[must_use]
+    pub fn facts(&self) -> Option<&Facts> {
+        self.report.as_ref()?.facts.as_ref()
+    }
+
+    /// Its present name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        let asked = self.request.as_ref().map_or("", |request| &request.name);
+        self.facts().map_or(asked, |facts| &facts.name)
+    }
+
+    /// What it takes and shares now.
+    #[must_use]
+    pub fn needs(&self) -> Option<&Needs> {
+        let asked = self.request.as_ref().map(|request| &request.needs);
+        self.facts().map(|facts| &facts.needs).or(asked)
+    }
+
+    /// The id of its host.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        self.place.as_ref().map(|place| place.host.as_str())
+    }
+
+    /// Whether it runs.
+    #[must_use]
+    pub fn activity(&self) -> Activity {
+        self.facts().map_or(Activity::Created, |facts| facts.activity)
+    }
+
+    /// Its host has taken it.
+    #[must_use]
+    pub fn is_taken(&self) -> bool {
+        let place = self.place.as_deref();
+        self.report
+            .as_ref()
+            .is_some_and(|report| Some(&report.place) == place)
+    }
+
+    /// Its host has made it.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.is_taken() && self.report.as_ref().is_some_and(|report| report.is_made)
+    }
+
+    /// Why its present host could not make or start it.
+    #[must_use]
+    pub fn failed(&self) -> Option<&Failure> {
+        let place = self.place.as_ref()?;
+        self.failure
+            .as_deref()
+            .filter(|failure| failure.place == place.index)
+    }
+
+    /// A copy of its plan, to change.
+    pub(crate) fn planned(&self) -> Plan {
+        self.plan.as_deref().cloned().unwrap_or_default()
+    }
+}
+
+/// The hosts and containers of a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct State {
+    /// The index of the last change that was applied.
+    pub index: u64,
+    /// Counts the changes that can alter a decision; a host's load is none.
+    pub version: u64,
+    /// What each host is.
+    pub hosts: OrdMap<String, Arc<HostDocument>>,
+    /// What each host has.
+    pub status: OrdMap<String, Arc<HostStatus>>,
+    /// The value of each lease.
+    pub leases: OrdMap<String, String>,
+    /// The key of the lease on which the services of a host hang.
+    pub registrations: OrdMap<String, Stored<String>>,
+    /// What operators have said about hosts.
+    pub settings: OrdMap<String, Stored<HostSettings>>,
+    /// Which of several hosts that fit gets a container.
+    pub strategy: Strategy,
+    /// The process that schedules.
+    pub scheduler: Option<Stored<Role>>,
+    /// The containers that clients of the cluster's socket have asked for.
+    pub containers: OrdMap<String, Container>,
+    /// By host and container.
+    pub evictions: OrdMap<(String, String), Stored<Eviction>>,
+    /// By the id that the container would have had.
+    pub refusals: OrdMap<String, Stored<Refusal>>,
+    /// Names that are about to be given.
+    pub claimed_names: OrdMap<String, ()>,
+}
+
+/// What a newer berth writes in another way is as good as nothing.
+fn read<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
+    let value = Arc::new(serde_json::from_str(value?).ok()?);
+    Some(Stored { index, value })
+}
+
+fn put<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => drop(map.insert(key, value)),
+        None => drop(map.remove(&key)),
+    }
+}
+
+impl State {
+    /// A key has this value from now on; without one the key is gone, or the directory with all that is in it.
+    pub fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
+        self.index = self.index.max(index);
+        let Some(name) = key
+            .strip_prefix(DIRECTORY)
+            .and_then(|rest| rest.strip_prefix('/'))
+        else {
+            return;
+        };
+        let (kind, rest) = name.split_once('/').unwrap_or((name, ""));
+        let id = rest.to_owned();
+        match kind {
+            "status" => {
+                let status = read::<HostStatus>(value, index).map(|stored| stored.value);
+                let is_same = status
+                    .as_ref()
+                    .zip(self.status.get(rest))
+                    .is_some_and(|(new, old)| {
+                        new.inventory == old.inventory && new.containers == old.containers
+                    });
+                put(&mut self.status, id, status);
+                if is_same {
+                    return;
+                }
+            }
+            "hosts" => put(&mut self.hosts, id, read(value, index).map(|stored| stored.value)),
+            "leases" => put(&mut self.leases, id, value.map(str::to_owned)),
+            "registrations" => {
+                let value = value.map(|value| Arc::new(value.to_owned()));
+                put(
+                    &mut self.registrations,
+                    id,
+                    value.map(|value| Stored { index, value }),
+                );
+            }
+            "settings" => put(&mut self.settings, id, read(value, index)),
+            "strategy" => self.strategy = read(value, index).map(|stored| *stored).unwrap_or_default(),
+            "scheduler" => self.scheduler = read(value, index),
+            "containers" => self.apply_to_container(rest, value, index),
+            "evictions" => {
+                let (host, id) = rest.split_once('.').unwrap_or_default();
+                put(
+                    &mut self.evictions,
+                    (host.to_owned(), id.to_owned()),
+                    read(value, index),
+                );
+            }
+            "refusals" => put(&mut self.refusals, id, read(value, index)),
+            "names" => put(&mut self.claimed_names, id, value.map(drop)),
+            _ => return,
+        }
+        self.version += 1;
+    }
+
+    fn apply_to_container(&mut self, path: &str, value: Option<&str>, index: u64) {
+        let Some((id, document)) = path.split_once('/') else {
+            return drop(self.containers.remove(path));
+        };
+        let container = self.containers.entry(id.to_owned()).or_default();
+        match document {
+            "request" => container.request = read(value, index),
+            "place" => container.place = read(value, index),
+            "plan" => container.plan = read(value, index),
+            "report" => container.report = read(value, index),
+            "failure" => container.failure = read(value, index),
+            "order" => container.order = read(value, index),
+            _ => {}
+        }
+    }
+
+    /// The host has no lease, or does not belong to the cluster any more.
+    #[must_use]
+    pub fn is_lost(&self, host: &str) -> bool {
+        !self.leases.contains_key(host)
+    }
+
+    /// The process of the host runs and reaches the store.
+    #[must_use]
+    pub fn is_ready(&self, host: &str) -> bool {
+        self.leases.get(host).is_some_and(|lease| lease != AWAY) && self.hosts.contains_key(host)
+    }
+
+    /// Whether the host gets containers.
+    #[must_use]
+    pub fn availability(&self, host: &str) -> Availability {
+        self.settings
+            .get(host)
+            .map(|settings| settings.availability)
+            .unwrap_or_default()
+    }
+
+    /// What people call a host.
+    #[must_use]
+    pub fn host_name<'a>(&'a self, host: &'a str) -> &'a str {
+        self.hosts.get(host).map_or(host, |host| &host.name)
+    }
+
+    /// Whether a host has told of an image.
+    #[must_use]
+    pub fn has_image(&self, host: &str, image: &str) -> bool {
+        self.status
+            .get(host)
+            .is_some_and(|status| status.inventory.images.contains_key(image))
+    }
+
+    /// The eviction of a host's copy of a container.
+    #[must_use]
+    pub fn eviction(&self, host: &str, id: &str) -> Option<&Stored<Eviction>> {
+        if self.evictions.is_empty() {
+            return None;
+        }
+        self.evictions.get(&(host.to_owned(), id.to_owned()))
+    }
+}

@@ -1,0 +1,169 @@
+//! Transactions: how they are put together, and those that the host writes which a client has asked.
+
+use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
+use serde::Serialize;
+
+use crate::documents::{Eviction, Order, Place, Request};
+use crate::keys;
+use crate::state::{Container, Stored};
+
+/// Seconds after which an order is void that could not be carried out.
+const ORDER_TTL: u64 = 600;
+
+/// A transaction that is being put together.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Writes(pub(crate) Transaction);
+
+/// Documents of strings and numbers can always be written.
+pub(crate) fn text(document: &impl Serialize) -> String {
+    serde_json::to_string(document).unwrap_or_default()
+}
+
+impl Writes {
+    fn require(&mut self, condition: Condition) -> &mut Self {
+        if !self.0.conditions.contains(&condition) {
+            self.0.conditions.push(condition);
+        }
+        self
+    }
+
+    /// The key is as it was seen: of that index, or missing.
+    pub(crate) fn if_still<T>(&mut self, key: String, seen: Option<&Stored<T>>) -> &mut Self {
+        self.require(Condition {
+            key,
+            prev_exist: seen.is_none().then_some(false),
+            prev_index: seen.map(|seen| seen.index),
+            prev_value: None,
+        })
+    }
+
+    pub(crate) fn if_missing(&mut self, key: String) -> &mut Self {
+        self.if_still::<()>(key, None)
+    }
+
+    /// The host has its lease with this value.
+    pub(crate) fn if_lease(&mut self, host: &str, value: &str) -> &mut Self {
+        self.require(Condition {
+            key: keys::of("leases", host),
+            prev_value: Some(value.to_owned()),
+            ..Condition::default()
+        })
+    }
+
+    /// The host is still lost, and none of its containers is registered.
+    pub(crate) fn if_gone(&mut self, host: &str) -> &mut Self {
+        self.if_missing(keys::of("leases", host))
+            .if_missing(keys::of("registrations", host))
+    }
+
+    /// The container is still there, with the place that was seen.
+    pub(crate) fn if_placed(&mut self, id: &str, container: &Container) -> &mut Self {
+        if container.place.is_none() {
+            self.if_still(keys::container(id, "request"), container.request.as_ref());
+        }
+        self.if_still(keys::container(id, "place"), container.place.as_ref())
+    }
+
+    /// The same, and its copy is as it was seen.
+    pub(crate) fn if_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
+        self.if_placed(id, container)
+            .if_still(keys::container(id, "report"), container.report.as_ref())
+    }
+
+    pub(crate) fn set(&mut self, key: String, document: &impl Serialize) -> &mut Self {
+        self.0.writes.push(Write::set(key, text(document)));
+        self
+    }
+
+    pub(crate) fn set_for(&mut self, key: String, document: &impl Serialize, seconds: u64) -> &mut Self {
+        self.0.writes.push(Write::Set(SetWrite {
+            key,
+            value: text(document),
+            ttl: Some(seconds),
+            ..SetWrite::default()
+        }));
+        self
+    }
+
+    pub(crate) fn delete(&mut self, key: String) -> &mut Self {
+        self.0.writes.push(Write::delete(key));
+        self
+    }
+
+    /// The copy that was made for this place has to go.
+    pub(crate) fn evict(&mut self, id: &str, place: &Place) -> &mut Self {
+        let generation = place.generation;
+        self.set(keys::eviction(&place.host, id), &Eviction { generation })
+    }
+
+    /// Removes all documents of a container.
+    pub(crate) fn forget(&mut self, id: &str) -> &mut Self {
+        self.0.writes.push(Write::Delete(DeleteWrite {
+            key: keys::of("containers", id),
+            recursive: true,
+            ..DeleteWrite::default()
+        }));
+        self
+    }
+
+    /// Removes a container from the cluster, and its copy from its host.
+    pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
+        self.if_unchanged(id, container);
+        if let Some(report) = &container.report {
+            self.evict(id, &report.place);
+        }
+        self.forget(id)
+    }
+
+    pub(crate) fn done(&mut self) -> Transaction {
+        std::mem::take(&mut self.0)
+    }
+}
+
+/// Asks the cluster for a container.
+#[must_use]
+pub fn submit(id: &str, request: &Request) -> Transaction {
+    let key = keys::container(id, "request");
+    Writes::default().if_missing(key.clone()).set(key, request).done()
+}
+
+/// Takes a request back unless a host has begun with it.
+#[must_use]
+pub fn withdraw(id: &str) -> Transaction {
+    Writes::default()
+        .if_missing(keys::container(id, "report"))
+        .forget(id)
+        .done()
+}
+
+/// Removes a container whose host does not answer; that host removes its copy when it is back.
+#[must_use]
+pub fn retire(id: &str, container: &Container) -> Transaction {
+    Writes::default().retire(id, container).done()
+}
+
+/// Leaves a container to its host, which is about to leave the cluster.
+#[must_use]
+pub fn release(id: &str, container: &Container) -> Transaction {
+    Writes::default().if_unchanged(id, container).forget(id).done()
+}
+
+/// Asks the scheduler to move a container, with those that belong to it.
+#[must_use]
+pub fn order(id: &str, container: &Container, to: &str) -> Transaction {
+    let order = Order { to: to.to_owned() };
+    Writes::default()
+        .if_placed(id, container)
+        .set_for(keys::container(id, "order"), &order, ORDER_TTL)
+        .done()
+}
+
+/// What has to hold when a host registers its copy of a container.
+#[must_use]
+pub fn fence(id: &str, place: &Place) -> Condition {
+    Condition {
+        key: keys::container(id, "place"),
+        prev_value: Some(text(place)),
+        ..Condition::default()
+    }
+}
