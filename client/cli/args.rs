@@ -57,7 +57,9 @@ pub(crate) use groups::{
     NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand,
     SystemPruneArgs, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
-pub(crate) use hosts::{ClusterCommand, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs};
+pub(crate) use hosts::{
+    ClusterCommand, DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, RebalanceArgs, StrategyName,
+};
 pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportWords, LockArgs, LookupArgs,
     LsArgs, MemberArgs, MemberCommand, MkArgs, PortChoice, RmArgs, RmdirArgs, SetArgs, StoreClient, TreeArgs,

@@ -28,7 +28,10 @@ const FIRST: [&str; 10] = [
 /// All commands. The order within a group is that of how often they are needed.
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Servers", &["demo", "dev", "store", "engine", "proxy"]),
-    ("Several hosts", &["up", "join", "leave", "hosts"]),
+    (
+        "Several hosts",
+        &["up", "join", "leave", "hosts", "drain", "rebalance"],
+    ),
     (
         "Containers",
         &[

@@ -1,10 +1,14 @@
 //! `up`, `join`, `leave` and `hosts`: asked of the process that runs on this host.
 
+mod moving;
+
 use std::path::Path;
 
-use berth_wire::cluster::{HostRow, JoinRequest};
+use berth_wire::cluster::{Availability, HostRow, JoinRequest, SettingsChange, Strategy};
 
-use crate::args::{ClusterCommand, Global, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output};
+use crate::args::{
+    ClusterCommand, Global, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName,
+};
 use crate::docker::containers::{client, each};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
@@ -24,6 +28,8 @@ pub(crate) async fn run(global: &Global, command: ClusterCommand) -> Outcome {
         ClusterCommand::Join(args) => join(global, args).await,
         ClusterCommand::Leave => leave(global).await,
         ClusterCommand::Hosts(args) => hosts(global, args).await,
+        ClusterCommand::Drain(args) => moving::drain(global, &args).await,
+        ClusterCommand::Rebalance(args) => moving::rebalance(global, &args).await,
     }
 }
 
@@ -38,6 +44,13 @@ async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
             )));
         }
         engine.up(&args.listen_addr, &args.advertise_addr).await?;
+    }
+    if let Some(strategy) = args.strategy {
+        let strategy = match strategy {
+            StrategyName::Spread => Strategy::Spread,
+            StrategyName::Binpack => Strategy::Binpack,
+        };
+        engine.set_strategy(strategy).await?;
     }
     if args.new_token {
         engine.withdraw_join_token().await?;
@@ -101,9 +114,16 @@ async fn leave(global: &Global) -> Outcome {
 
 async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     let engine = client(global)?;
-    if let Some(HostsCommand::Rm { hosts, force }) = args.command {
-        let remove = async |host: &str| engine.remove_host(host, force).await;
-        return each(global, &hosts, "removed", remove).await;
+    match args.command {
+        Some(HostsCommand::Rm { hosts, force }) => {
+            let remove = async |host: &str| engine.remove_host(host, force).await;
+            return each(global, &hosts, "removed", remove).await;
+        }
+        Some(HostsCommand::Label { name, labels }) => {
+            engine.change_host(&name, &label_change(&labels)?).await?;
+            return Ok(0);
+        }
+        None => {}
     }
     let hosts = engine.hosts().await?;
     if global.output == Output::Json {
@@ -120,6 +140,41 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     Ok(0)
 }
 
+fn label_change(words: &[String]) -> Result<SettingsChange, Failure> {
+    let mut change = SettingsChange::default();
+    for word in words {
+        let (name, value) = match (word.split_once('='), word.strip_suffix('-')) {
+            (Some((name, value)), _) => (name, Some(value.to_owned())),
+            (None, Some(name)) => (name, None),
+            (None, None) => {
+                return Err(Failure::usage(format!(
+                    "{word:?}: write NAME=VALUE to set a label, NAME- to remove it"
+                )));
+            }
+        };
+        change.labels.insert(name.to_owned(), value);
+    }
+    Ok(change)
+}
+
+fn state(row: &HostRow) -> String {
+    match (row.silent, row.settings.availability) {
+        (Some(seconds), _) => format!("silent for {seconds} s"),
+        (None, Availability::Active) => "ready".to_owned(),
+        (None, Availability::Pause) => "paused".to_owned(),
+        (None, Availability::Drain) => "drained".to_owned(),
+    }
+}
+
+fn labels(row: &HostRow) -> String {
+    let mut labels = row.host.labels.clone();
+    labels.extend(row.settings.labels.clone());
+    let labels = labels
+        .iter()
+        .map(|(name, value)| format!("{name}={}", value.escape_debug()));
+    labels.collect::<Vec<_>>().join(",")
+}
+
 fn table(hosts: &[HostRow]) -> String {
     let head = [
         "NAME",
@@ -131,6 +186,7 @@ fn table(hosts: &[HostRow]) -> String {
         "LOAD",
         "MEMORY FREE",
         "VERSION",
+        "LABELS",
     ];
     let lines = hosts.iter().map(|row| {
         let host = &row.host;
@@ -138,8 +194,7 @@ fn table(hosts: &[HostRow]) -> String {
         vec![
             format!("{}{}", host.name, if row.is_own { " *" } else { "" }),
             host.address.clone(),
-            row.silent
-                .map_or_else(|| "ready".to_owned(), |seconds| format!("silent for {seconds} s")),
+            state(row),
             match row.has_vote {
                 Some(false) => "copy",
                 _ if host.is_member => "member",
@@ -151,6 +206,7 @@ fn table(hosts: &[HostRow]) -> String {
             format!("{:.2}", row.load),
             format!("{} of {}", size(row.memory_free), size(host.memory)),
             host.version.clone(),
+            labels(row),
         ]
     });
     output::columns(&head, lines)

@@ -38,6 +38,11 @@ pub(crate) fn note_part(text: &str) -> io::Result<()> {
 /// Asks a person whether something that cannot be taken back is meant. `what` says what would go, and ends its line. Programs are
 /// not asked: without a terminal it is meant.
 pub(crate) fn agrees(what: &str) -> io::Result<bool> {
+    confirms(what, "nothing was removed")
+}
+
+/// The same for any change; `otherwise` is said after a no.
+pub(crate) fn confirms(what: &str, otherwise: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
@@ -46,7 +51,7 @@ pub(crate) fn agrees(what: &str) -> io::Result<bool> {
     io::stdin().lock().take(LONGEST_ANSWER).read_line(&mut answer)?;
     let agrees = ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str());
     if !agrees {
-        note("nothing was removed");
+        note(otherwise);
     }
     Ok(agrees)
 }

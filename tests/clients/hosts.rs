@@ -37,6 +37,47 @@ fn socket(hosts: &Hosts, at: u8) -> String {
     format!("unix://{}", hosts.path(at, "cluster.sock").display())
 }
 
+/// A folder with a compose file.
+struct Project(Scratch);
+
+impl Project {
+    fn new(file: &str) -> Self {
+        need("/usr/bin/docker-compose", "docker-compose");
+        let scratch = Scratch::new();
+        fs::create_dir(scratch.join("project")).unwrap();
+        let plugins = scratch.join("docker/cli-plugins");
+        fs::create_dir_all(&plugins).unwrap();
+        let plugin = "usr/libexec/docker/cli-plugins/docker-compose";
+        symlink(programs().join(plugin), plugins.join("docker-compose")).unwrap();
+        let project = Self(scratch);
+        project.write(file);
+        project
+    }
+
+    fn write(&self, file: &str) {
+        fs::write(self.0.join("project/compose.yaml"), file).unwrap();
+    }
+
+    /// Runs docker-compose (0), Compose (1) or `berth compose` (2) at the cluster's socket of a host.
+    fn compose(&self, hosts: &Hosts, client: usize, at: u8, words: &[&str]) -> String {
+        let scratch = &self.0;
+        let mut command: Command = match client {
+            0 => clean("/usr/bin/docker-compose", scratch.path()),
+            1 => clean(programs().join("usr/bin/docker"), scratch.path()),
+            _ => clean(env!("CARGO_BIN_EXE_berth"), scratch.path()),
+        };
+        command
+            .env("DOCKER_CONFIG", scratch.join("docker"))
+            .env("DOCKER_HOST", socket(hosts, at))
+            .env("BERTH_HOST", socket(hosts, at))
+            .current_dir(scratch.join("project"));
+        command.args((client > 0).then_some("compose")).args(words);
+        let done = run(&mut command, LONG);
+        assert_eq!(done.code, 0, "client {client} at host {at}, {words:?}: {done:?}");
+        done.stdout
+    }
+}
+
 #[test]
 fn the_newest_docker_py_works_at_the_socket_of_a_cluster() {
     let hosts = cluster(2);
@@ -55,34 +96,11 @@ fn the_newest_docker_py_works_at_the_socket_of_a_cluster() {
 /// One host is asked to start a project, and the other one for everything else.
 #[test]
 fn projects_are_the_same_from_every_host_with_each_client() {
-    need("/usr/bin/docker-compose", "docker-compose");
     let hosts = cluster(2);
     // The image is on one of them, as after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
-    let scratch = Scratch::new();
-    let project = scratch.join("project");
-    fs::create_dir(&project).unwrap();
-    fs::write(project.join("compose.yaml"), PROJECT).unwrap();
-    let plugins = scratch.join("docker/cli-plugins");
-    fs::create_dir_all(&plugins).unwrap();
-    let plugin = "usr/libexec/docker/cli-plugins/docker-compose";
-    symlink(programs().join(plugin), plugins.join("docker-compose")).unwrap();
-    let compose = |client: usize, at: u8, words: &[&str]| {
-        let mut command: Command = match client {
-            0 => clean("/usr/bin/docker-compose", scratch.path()),
-            1 => clean(programs().join("usr/bin/docker"), scratch.path()),
-            _ => clean(env!("CARGO_BIN_EXE_berth"), scratch.path()),
-        };
-        command
-            .env("DOCKER_CONFIG", scratch.join("docker"))
-            .env("DOCKER_HOST", socket(&hosts, at))
-            .env("BERTH_HOST", socket(&hosts, at))
-            .current_dir(&project);
-        command.args((client > 0).then_some("compose")).args(words);
-        let done = run(&mut command, LONG);
-        assert_eq!(done.code, 0, "client {client} at host {at}, {words:?}: {done:?}");
-        done.stdout
-    };
+    let project = Project::new(PROJECT);
+    let compose = |client: usize, at: u8, words: &[&str]| project.compose(&hosts, client, at, words);
     for client in 0..3 {
         compose(client, 1, &["up", "-d"]);
         let page = compose(client, 0, &["exec", "-T", "web", "wget", "-qO-", "http://db/"]);
@@ -109,4 +127,68 @@ fn projects_are_the_same_from_every_host_with_each_client() {
             }
         }
     }
+}
+
+/// Ten services in two networks, with a volume and a published port, that want to be on `host1`.
+fn placed_project(version: u8) -> String {
+    let mut file = "networks: {front: {}, back: {}}\nvolumes: {data: {}}\nservices:\n".to_owned();
+    for number in 0..10 {
+        let more = match number {
+            0 => "networks: [front, back], ports: ['8080:80']",
+            1 => "networks: [back], volumes: ['data:/data']",
+            _ => "networks: [front]",
+        };
+        let version = if number == 0 { version } else { 0 };
+        file += &format!(
+            "  s{number}: {{image: app, command: sleep 1000, stop_signal: SIGKILL, {more}, \
+             environment: ['constraint:node==host1', 'VERSION={version}']}}\n"
+        );
+    }
+    file
+}
+
+#[test]
+fn projects_and_docker_py_are_placed_by_their_constraints() {
+    let hosts = cluster(2);
+    let project = Project::new("");
+    let (asked, chosen) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
+    for client in 0..3 {
+        let compose = |words: &[&str]| project.compose(&hosts, client, 0, words);
+        // The second time the successor of s0 wants the port that s0 has.
+        for version in [1, 2] {
+            project.write(&placed_project(version));
+            compose(&["up", "-d"]);
+            assert_eq!(chosen.ok(&["ps", "-q"]).lines().count(), 10, "client {client}");
+            let said = compose(&[
+                "exec",
+                "-T",
+                "s0",
+                "sh",
+                "-c",
+                "ping -c 1 s1 > /dev/null && echo $VERSION",
+            ]);
+            assert_eq!(said.trim(), version.to_string(), "client {client}");
+        }
+        compose(&["down", "-v"]);
+        for docker in [asked, chosen] {
+            for words in ["ps -aq", "volume ls -q", "network ls -q --filter type=custom"] {
+                assert_eq!(
+                    docker.ok(&words.split(' ').collect::<Vec<_>>()),
+                    "",
+                    "client {client}, {words}"
+                );
+            }
+        }
+    }
+    let script = "import docker, sys; client = docker.DockerClient(sys.argv[1]); \
+        one = client.containers.run('app', 'true', detach=True, mem_limit='32m', environment=['constraint:node!=host0']); \
+        print(one.attrs['Node']['Name'], one.wait()['StatusCode'])";
+    let mut python = clean("/usr/bin/python3", project.0.path());
+    python
+        .env("PYTHONPATH", newest())
+        .env("PYTHONDONTWRITEBYTECODE", "1");
+    assert_eq!(
+        run(python.args(["-c", script, &socket(&hosts, 0)]), LONG).ok(),
+        "host1 0"
+    );
 }

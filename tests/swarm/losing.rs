@@ -76,13 +76,16 @@ fn a_host_that_has_another_address_is_found_again() {
     hosts.docker(2)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
     expect_voters(&hosts, 3);
     let namespace = hosts.lan.host(2);
-    for words in [
-        "addr del 192.0.2.3/24 dev eth0",
-        "addr add 192.0.2.99/24 dev eth0",
-    ] {
+    let change = |words: &str| {
         let words: Vec<&str> = ["-n", &namespace].into_iter().chain(words.split(' ')).collect();
         run(Command::new("ip").args(words), PATIENCE).ok();
-    }
+    };
+    // For a while its only address is that of its containers' bridge, as between two leases of DHCP.
+    change("addr del 192.0.2.3/24 dev eth0");
+    until("the host to miss its address", PATIENCE, || {
+        hosts.log(2).contains("has lost its address").then_some(())
+    });
+    change("addr add 192.0.2.99/24 dev eth0");
     until("its new address", PATIENCE, || {
         let rows = listed(&hosts, 0);
         rows.iter()

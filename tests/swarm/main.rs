@@ -3,12 +3,15 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod coming;
+mod failing_over;
 mod losing;
+mod moving;
+mod placing;
 mod view;
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, Hosts, request, until};
+use berth_harness::{Berth, DockerCli, Finished, Hosts, request, until};
 use serde_json::Value;
 
 /// Longest wait for something that takes a moment.
@@ -68,6 +71,51 @@ fn expect_voters(hosts: &Hosts, count: usize) {
             .count();
         (voters == count).then_some(())
     });
+}
+
+/// Docker's client at the cluster's socket of a host.
+fn door(hosts: &Hosts, at: u8) -> DockerCli {
+    hosts.cluster(at).remove(0)
+}
+
+/// Runs a container that sleeps, and ends at once when it is stopped. The flags are words with one blank between them.
+fn sleeper(docker: &DockerCli, name: &str, flags: &str) -> Finished {
+    let words = format!("run -d --stop-signal KILL --name {name} {flags} app sleep 10000");
+    docker.run(&words.split_whitespace().collect::<Vec<_>>())
+}
+
+/// The number of the host of a container.
+fn host_of(docker: &DockerCli, name: &str) -> u8 {
+    let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", name]);
+    host.trim_start_matches("host").parse().unwrap()
+}
+
+/// The names of the containers that run on a host, sorted.
+fn running_on(hosts: &Hosts, at: u8) -> Vec<String> {
+    let names = hosts.docker(at)[0].ok(&["ps", "--format", "{{.Names}}"]);
+    let mut names: Vec<String> = names.lines().map(str::to_owned).collect();
+    names.sort();
+    names
+}
+
+/// Waits until `berth why` says something of a container.
+fn expect_why(hosts: &Hosts, at: u8, name: &str, words: &str) {
+    until(&format!("{words:?} of {name}"), PATIENCE, || {
+        hosts
+            .berth(at, &["why", name])
+            .stdout
+            .contains(words)
+            .then_some(())
+    });
+}
+
+/// The addresses under which a port of a service is registered.
+fn registered(hosts: &Hosts, at: u8, service: &str) -> Vec<String> {
+    let found = keys(hosts, at, "GET", &format!("/v2/keys/services/{service}"), "").unwrap_or_default();
+    let nodes = found["node"]["nodes"].as_array().into_iter().flatten();
+    nodes
+        .filter_map(|node| node["value"].as_str().map(str::to_owned))
+        .collect()
 }
 
 fn took<T>(work: impl FnOnce() -> T) -> (Duration, T) {

@@ -81,10 +81,8 @@ fn a_name_is_given_once_at_the_clusters_socket() {
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
     let (one, other) = (&hosts.cluster(0)[0], &hosts.cluster(1)[0]);
-    let sleeper = |docker: &berth_harness::DockerCli, name| {
-        docker.run(&["run", "-d", "--name", name, "app", "sleep", "1000"])
-    };
-    sleeper(one, "web").ok();
+    crate::sleeper(one, "web", "-e constraint:node==host0").ok();
+    let sleeper = |docker: &berth_harness::DockerCli, name| crate::sleeper(docker, name, "");
     let refused = sleeper(other, "web");
     assert!(
         refused.code == 125 && refused.stderr.contains("already in use"),

@@ -1,6 +1,6 @@
 //! Flags of the commands about hosts that belong together.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 /// Commands about hosts that belong together.
 #[derive(Debug, Subcommand)]
@@ -13,6 +13,48 @@ pub(crate) enum ClusterCommand {
     /// the cluster stay with the cluster; the last host keeps them.
     Leave,
     Hosts(HostsArgs),
+    Drain(DrainArgs),
+    Rebalance(RebalanceArgs),
+}
+
+/// Move the cluster's containers off a host, and place no new ones there
+///
+/// Each running container is stopped and then started on another host, one at a time, with those that it shares a network with. A
+/// container with a named volume or a path of the host stays, and so do those of the host's own socket. The command lists them, and
+/// ends with exit code 1 if one of them runs. Ctrl-C ends only the waiting.
+///
+/// Example: berth drain b
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DrainArgs {
+    /// Its name or id, as berth hosts shows it
+    #[arg(value_name = "HOST")]
+    pub(crate) name: String,
+    /// Let the host have containers again; berth rebalance moves some back
+    #[arg(long)]
+    pub(crate) undo: bool,
+}
+
+/// Even out the number of containers on the hosts
+///
+/// It shows what it would move, asks if there is a terminal, and then moves one container at a time. It moves only containers that
+/// would move if their host were lost.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RebalanceArgs {
+    /// Only show what would move
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    pub(crate) force: bool,
+}
+
+/// Which of several hosts that fit gets a container.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum StrategyName {
+    /// The host with the fewest copies of it, and then the emptiest
+    Spread,
+    /// The fullest host
+    Binpack,
 }
 
 /// Make this host the first of a cluster, and print what lets others join it
@@ -30,6 +72,9 @@ pub(crate) struct HostsUpArgs {
     /// Print a new token; the one before lets nobody in any more
     #[arg(long)]
     pub(crate) new_token: bool,
+    /// Which of several hosts that fit gets a container, from now on; spread in a new cluster
+    #[arg(long, value_enum)]
+    pub(crate) strategy: Option<StrategyName>,
 }
 
 /// Have this host join a cluster
@@ -68,6 +113,17 @@ pub(crate) struct HostsArgs {
 /// What can be done about other hosts.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum HostsCommand {
+    /// Set or remove labels of a host, for the constraints of containers
+    ///
+    /// Example: berth hosts label b storage=ssd zone-
+    Label {
+        /// Its name or id, as berth hosts shows it
+        #[arg(value_name = "HOST")]
+        name: String,
+        /// NAME=VALUE sets a label, NAME- removes one that was set here
+        #[arg(required = true, value_name = "LABEL")]
+        labels: Vec<String>,
+    },
     /// Remove hosts that will not come back
     Rm {
         /// Names or ids, as berth hosts shows them

@@ -266,7 +266,8 @@ pub(crate) struct LookupArgs {
 
 /// Explain why clients find a service or a container, or why not.
 ///
-/// One line for each instance, then the last changes. It asks the store and, if it answers, the engine (--host). Exit code 1 means
+/// One line for each instance, then the last changes. In a cluster it first tells why a container is on its host, what it waits for,
+/// or why no host took it. It asks the store and, if it answers, the engine (--host). Exit code 1 means
 /// that clients find nothing under that name.
 ///
 /// Example: berth why web

@@ -500,6 +500,9 @@ pub(crate) struct DevArgs {
         default_value = "/var/lib/berth"
     )]
     pub(crate) data_dir: PathBuf,
+    /// A label of this host, for the constraints of containers in a cluster; may be given several times
+    #[arg(long, env = "BERTH_LABEL", value_name = "NAME=VALUE", value_delimiter = ',')]
+    pub(crate) label: Vec<String>,
     #[command(flatten)]
     pub(crate) store: StoreFlags,
     #[command(flatten)]

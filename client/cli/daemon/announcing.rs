@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use berth_cluster::Advertised;
 use berth_docker_api::Daemon;
 use berth_engine::Engine;
 use berth_sdk::EtcdClient;
@@ -34,13 +35,13 @@ pub(crate) struct Announcing {
 }
 
 impl Announcing {
-    /// Announces the containers of this engine in a store. `address` is where other hosts reach this one, unless a flag says it.
+    /// Announces the containers of this engine in a store. `cluster` is none for a host that belongs to none.
     pub(crate) async fn start(
         daemon: &Daemon,
         data_dir: &std::path::Path,
         flags: &EngineFlags,
         store: EtcdClient,
-        address: Option<String>,
+        cluster: Option<Advertised>,
     ) -> anyhow::Result<Arc<Self>> {
         let engine: &Engine = daemon.engine();
         let announcing = Arc::new(Self {
@@ -52,12 +53,12 @@ impl Announcing {
             confirmations: engine.confirmations(),
             running: Mutex::default(),
         });
-        announcing.advertise(address).await?;
+        announcing.advertise(cluster).await?;
         Ok(announcing)
     }
 
-    /// Registers published ports at this address from now on.
-    pub(crate) async fn advertise(&self, address: Option<String>) -> anyhow::Result<()> {
+    /// Registers containers as this cluster wants it from now on. A flag that names an address counts before the cluster's.
+    pub(crate) async fn advertise(&self, cluster: Option<Advertised>) -> anyhow::Result<()> {
         let mut running = self.running.lock().await;
         if let Some((stop, announcer)) = running.take() {
             // One that has ended already needs no stop.
@@ -67,18 +68,17 @@ impl Announcing {
         let registered = RegisteredKeys::open(&self.file)?;
         let flags = &self.flags;
         let advertised = flags.advertise_host.clone().filter(|host| !host.is_empty());
+        let (store, address, fencing) = match cluster {
+            Some(cluster) => (cluster.store, Some(cluster.address), Some(cluster.fencing)),
+            None => (self.store.clone(), None, None),
+        };
         let advertised = advertised.or(address);
         let engine = engine_url(&self.tcp, advertised.as_deref());
-        let announcer = Announcer::new(
-            self.store.clone(),
-            &flags.prefix,
-            flags.ttl,
-            advertised,
-            registered,
-        )
-        .with_layouts(flags.registry_layout.clone())
-        .with_engine(own_network(), engine.unwrap_or_default())
-        .confirming(Confirmed(self.confirmations.begin()));
+        let announcer = Announcer::new(store, &flags.prefix, flags.ttl, advertised, registered)
+            .fenced(fencing)
+            .with_layouts(flags.registry_layout.clone())
+            .with_engine(own_network(), engine.unwrap_or_default())
+            .confirming(Confirmed(self.confirmations.begin()));
         let (stop, stopped) = oneshot::channel();
         let registrations = self.registrations.clone();
         *running = Some((stop, tokio::spawn(announcer.run(registrations, stopped))));

@@ -275,6 +275,7 @@ pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<Eng
         },
         services: None,
         names: None,
+        gate: None,
     })
 }
 

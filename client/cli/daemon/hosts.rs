@@ -1,11 +1,13 @@
 //! The store of `berth dev` with the cluster of hosts that it may belong to.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 
-use anyhow::bail;
-use berth_cluster::{Cluster, ClusterSettings, StoreHalf, StoreRole, SwarmAnswer};
+use anyhow::{Context, bail};
+use berth_cluster::{Advertised, Cluster, ClusterSettings, StoreHalf, StoreRole, SwarmAnswer};
 use berth_docker_api::{ApiConfig, Hosts, HostsAnswer};
+use berth_engine::{StartGate, Verdict};
 use berth_node::{HostPage, HostPages};
 use berth_sdk::EtcdClient;
 
@@ -17,9 +19,6 @@ use crate::daemon::tls::{self, Kind};
 use crate::docker::system::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
 
-/// The cluster's own socket, beside that of the engine.
-const DOOR: &str = "cluster.sock";
-
 /// A store that may be one host's or a cluster's.
 #[derive(Debug)]
 pub(crate) struct HostStore {
@@ -27,13 +26,12 @@ pub(crate) struct HostStore {
     cluster: Arc<Cluster>,
     /// A client of it, whoever serves it.
     pub(crate) client: EtcdClient,
-    /// Where other hosts reached this one when the process ended last.
-    pub(crate) address: Option<String>,
 }
 
 impl HostStore {
     /// Starts the store as what it was last.
     pub(crate) async fn begin(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
+        let labels = labels(&args.label)?;
         let store_dir = args.data_dir.join("store");
         if args.data_dir.join("member").exists() && !store_dir.exists() {
             let data_dir = args.data_dir.display();
@@ -48,7 +46,10 @@ impl HostStore {
         let role = own.as_ref().map_or(StoreRole::Alone(true), |own| {
             berth_cluster::role_of(&args.data_dir, own, &odd_voters)
         });
-        let door = (api.socket.with_file_name(DOOR), api.socket_group.clone());
+        let door = (
+            api.socket.with_file_name(berth_wire::cluster::SOCKET),
+            api.socket_group.clone(),
+        );
         let pages = Arc::new(Pages::default());
         let shown = Arc::clone(&pages) as Arc<dyn HostPages>;
         let half = Arc::new(ProcessStore::new(
@@ -68,11 +69,13 @@ impl HostStore {
             version: VERSION.to_owned(),
             host_name: hostname(),
             services: services_directory(&args.engine.prefix),
+            labels,
+            facts: berth_docker_api::host_facts().await,
+            bridge: args.engine.bridge.clone(),
         };
         let store = Arc::clone(&half) as Arc<dyn StoreHalf>;
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
         drop(pages.0.set(Arc::downgrade(&cluster)));
-        let address = own.as_ref().map(|own| own.address.clone());
         if let Some(own) = own {
             cluster.resume(own).await?;
         }
@@ -80,13 +83,27 @@ impl HostStore {
             half,
             cluster,
             client,
-            address,
         })
     }
 
     /// Answers docker's words for a cluster.
     pub(crate) fn api(&self) -> Arc<dyn Hosts> {
         Arc::new(ClusterApi(Arc::clone(&self.cluster)))
+    }
+
+    /// How containers are registered; none without a cluster.
+    pub(crate) fn advertised(&self) -> Option<Advertised> {
+        self.cluster.advertised()
+    }
+
+    /// Holds containers back that may have moved while the engine was down.
+    pub(crate) fn gate(&self) -> Arc<dyn StartGate> {
+        Arc::new(ClusterApi(Arc::clone(&self.cluster)))
+    }
+
+    /// The engine is about to end.
+    pub(crate) async fn engine_ends(&self, keeps_containers: bool) {
+        self.cluster.engine_ends(keeps_containers).await;
     }
 
     /// The engine that registers at the address of this host is there.
@@ -98,6 +115,17 @@ impl HostStore {
         self.cluster.stop();
         self.half.end().await;
     }
+}
+
+fn labels(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+    let labels = words.iter().filter(|word| !word.is_empty()).map(|word| {
+        let (name, value) = word
+            .split_once('=')
+            .with_context(|| format!("--label {word:?}: write NAME=VALUE"))?;
+        berth_cluster::check_label(name)?;
+        Ok((name.to_owned(), value.to_owned()))
+    });
+    labels.collect()
 }
 
 /// What the store's page shows of hosts, as soon as there is a cluster.
@@ -113,6 +141,16 @@ impl HostPages for Pages {
 
 #[derive(Debug)]
 struct ClusterApi(Arc<Cluster>);
+
+impl StartGate for ClusterApi {
+    fn hold(&self, id: &str) -> Option<Verdict> {
+        self.0.hold(id).map(|verdict| Box::pin(verdict) as Verdict)
+    }
+
+    fn passed(&self, id: &str) {
+        self.0.passed(id);
+    }
+}
 
 impl Hosts for ClusterApi {
     fn answer<'a>(

@@ -48,7 +48,7 @@ pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
         ..api
     };
     let data_dir = args.data_dir.join("engine");
-    let store = Some((host.client.clone(), host.address.clone()));
+    let store = Some((host.client.clone(), Some(&host)));
     let engine = match start_engine(&mut shutdown, api, flags, &data_dir, store, &dns).await {
         Ok(engine) => engine,
         Err(error) => {
@@ -61,7 +61,12 @@ pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
     }
     notify::ready();
     let lost = engine.until_end(&mut shutdown).await;
-    let ended = shutdown.during(engine.end(flags)).await;
+    let ending = async {
+        let stops = stops_containers(flags).await?;
+        host.engine_ends(!stops).await;
+        engine.end(stops).await
+    };
+    let ended = shutdown.during(ending).await;
     drop(dns);
     shutdown.during(host.end()).await;
     ended.and(lost)
@@ -133,7 +138,8 @@ pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<
     let half = start_engine(&mut shutdown, api, &args.engine, &args.data_dir, store, &dns).await?;
     notify::ready();
     let lost = half.until_end(&mut shutdown).await;
-    shutdown.during(half.end(&args.engine)).await.and(lost)
+    let ending = async { half.end(stops_containers(&args.engine).await?).await };
+    shutdown.during(ending).await.and(lost)
 }
 
 fn begin(until_stdin_ends: bool) -> anyhow::Result<Shutdown> {
@@ -245,13 +251,13 @@ struct EngineHalf {
     announcing: Option<Arc<Announcing>>,
 }
 
-/// Starts an engine, and registers its containers in a store, at this address unless a flag names another one.
+/// Starts an engine, and registers its containers in a store: that of this process, which may be a cluster's, or another one.
 async fn start_engine(
     shutdown: &mut Shutdown,
     api: ApiConfig,
     flags: &EngineFlags,
     data_dir: &Path,
-    store: Option<(EtcdClient, Option<String>)>,
+    store: Option<(EtcdClient, Option<&HostStore>)>,
     dns: &DnsServer,
 ) -> anyhow::Result<EngineHalf> {
     inodes::watch(data_dir);
@@ -260,7 +266,10 @@ async fn start_engine(
         .map(|(store, _)| StoreLinks::new(store.clone(), &flags.prefix, dns.services()));
     let known = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn Services>);
+    let host = store.as_ref().and_then(|(_, host)| *host);
+    let cluster = host.and_then(HostStore::advertised);
     let config = EngineConfig {
+        gate: host.map(HostStore::gate),
         names: dns.names(),
         services,
         ..config::engine(flags, data_dir)?
@@ -273,7 +282,7 @@ async fn start_engine(
     }
     let announcing = match store {
         None => None,
-        Some((store, address)) => match Announcing::start(&daemon, &data_dir, flags, store, address).await {
+        Some((store, _)) => match Announcing::start(&daemon, &data_dir, flags, store, cluster).await {
             Ok(announcing) => Some(announcing),
             Err(error) => {
                 shutdown
@@ -291,6 +300,11 @@ async fn start_engine(
     Ok(EngineHalf { daemon, announcing })
 }
 
+/// Whether the containers end with the engine.
+async fn stops_containers(flags: &EngineFlags) -> anyhow::Result<bool> {
+    Ok(flags.stop_containers || tokio::task::spawn_blocking(notify::host_ends).await?)
+}
+
 impl EngineHalf {
     /// Waits for a request to end, or for a reason: an engine that nobody can talk to any more.
     async fn until_end(&self, shutdown: &mut Shutdown) -> anyhow::Result<()> {
@@ -302,8 +316,7 @@ impl EngineHalf {
 
     /// The keys of containers that are about to end go first: nobody should be sent there. Those of containers that run on
     /// stay, for the next engine to renew.
-    async fn end(self, flags: &EngineFlags) -> anyhow::Result<()> {
-        let stops = flags.stop_containers || tokio::task::spawn_blocking(notify::host_ends).await?;
+    async fn end(self, stops: bool) -> anyhow::Result<()> {
         let (mode, parting) = if stops {
             (ShutdownMode::StopAndTeardown, KeysAtShutdown::TakeKeys)
         } else {

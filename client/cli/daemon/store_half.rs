@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cluster::{MemberSettings, Refusal, StoreHalf, StoreRole, Working};
+use berth_cluster::{Advertised, MemberSettings, Refusal, StoreHalf, StoreRole, Working};
 use berth_node::{HostPages, HostsSettings, InitialCluster, Node, NodeConfig, TlsSettings};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
@@ -263,10 +263,10 @@ impl StoreHalf for ProcessStore {
             .clone()
     }
 
-    fn advertise(&self, address: Option<String>) -> Working<'_, ()> {
+    fn advertise(&self, advertised: Option<Advertised>) -> Working<'_, ()> {
         Box::pin(async move {
             match self.announcing.get() {
-                Some(announcing) => announcing.advertise(address).await.map_err(refused),
+                Some(announcing) => announcing.advertise(advertised).await.map_err(refused),
                 None => Ok(()),
             }
         })

@@ -2,11 +2,13 @@
 
 mod engine;
 mod explain;
+mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
+use berth_wire::cluster::PlacementRow;
 use berth_wire::etcd::Node;
 
 use crate::args::{Global, WhyArgs};
@@ -21,10 +23,18 @@ use explain::{Evidence, explain};
 
 /// Says why. Exit code 0 when something is found under the name, 1 when nothing is.
 pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Outcome {
-    let evidence = gather(global, session.client(), &args).await?;
+    let placed = placement::ask(global, &args.service).await;
+    if let Some(placed) = placed.as_ref().filter(|_| !session.is_json()) {
+        print(&placement::text(placed))?;
+    }
+    let evidence = gather(global, session.client(), &args, placed.as_ref()).await?;
     let explanation = explain(&evidence);
     if session.is_json() {
-        print_line(&serde_json::to_string(&explanation)?)?;
+        let mut document = serde_json::to_value(&explanation)?;
+        if let Some(placed) = &placed {
+            document["placement"] = serde_json::to_value(placed)?;
+        }
+        print_line(&document.to_string())?;
     } else {
         print(&explanation.text(&evidence.now))?;
     }
@@ -32,7 +42,12 @@ pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Ou
 }
 
 /// Asks the store, and the engine if one answers.
-async fn gather(global: &Global, store: &EtcdClient, args: &WhyArgs) -> Result<Evidence, Failure> {
+async fn gather(
+    global: &Global,
+    store: &EtcdClient,
+    args: &WhyArgs,
+    placed: Option<&PlacementRow>,
+) -> Result<Evidence, Failure> {
     let prefix = services_directory(&args.prefix);
     let all = list(store, &format!("{prefix}/{INSTANCES}")).await?;
     let told: Vec<InstanceDocument> = all.iter().filter_map(document).collect();
@@ -56,7 +71,7 @@ async fn gather(global: &Global, store: &EtcdClient, args: &WhyArgs) -> Result<E
     }
     changes.sort_by(|one, other| other.time.cmp(&one.time));
     Ok(Evidence {
-        container: engine::ask(global, &args.service).await,
+        container: engine::ask(global, &args.service, placed.is_some()).await,
         now: berth_engine::clock::render(berth_engine::clock::now()),
         name: args.service.clone(),
         prefix,

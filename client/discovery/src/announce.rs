@@ -21,6 +21,7 @@
 
 mod decide;
 mod documents;
+mod fencing;
 mod host;
 mod instances;
 mod known;
@@ -52,6 +53,7 @@ use crate::layout::RegistryLayout;
 use decide::{Wanted, decide, given_up};
 use documents::instance_documents;
 pub use documents::{CHANGES, Change, HEALTHY, INSTANCES, InstanceDocument, PortDocument};
+pub use fencing::{Fences, Fencing};
 pub use host::{engine_url, hostname};
 use instances::wanted;
 pub use instances::{SHORT_ID, parse_place, why_unreachable};
@@ -159,6 +161,8 @@ pub struct Announcer {
     remarks: Remarks,
     /// Whoever stops a container waits for this.
     confirmation: Option<Box<dyn Confirm>>,
+    /// None without a cluster.
+    fencing: Option<Fencing>,
 }
 
 /// The store did not answer, or not as a store that works.
@@ -210,6 +214,7 @@ impl Announcer {
             refused: BTreeSet::new(),
             remarks: Remarks::default(),
             confirmation: None,
+            fencing: None,
         }
     }
 
@@ -232,6 +237,12 @@ impl Announcer {
         self
     }
 
+    /// The same for a host of a cluster. The client of the store has to have the hosts' key.
+    pub fn fenced(mut self, fencing: Option<Fencing>) -> Self {
+        self.fencing = fencing;
+        self
+    }
+
     /// Keeps the keys as the engine says until `stop`, and then does with them what that says; without a word it takes them.
     pub async fn run(
         mut self,
@@ -240,16 +251,17 @@ impl Announcer {
     ) {
         let mut pause = FIRST_PAUSE;
         let mut away = false;
+        let mut fencing = self.fencing.clone();
+        let admitted = |fencing: &mut Option<Fencing>, all: &Registrations| {
+            fencing
+                .as_mut()
+                .map_or_else(|| Arc::clone(all), |fencing| fencing.admitted(all))
+        };
         let parting = loop {
             let containers = Arc::clone(&running.borrow_and_update());
             self.remarks.tell(&containers, &self.layouts);
-            let round = self.round(&containers).await;
-            if let Some(confirmation) = &self.confirmation {
-                match &round {
-                    Ok(_) => confirmation.carried_out(Arc::clone(&containers)),
-                    Err(_) => confirmation.given_up(Arc::clone(&containers)),
-                }
-            }
+            let round = self.round(&admitted(&mut fencing, &containers)).await;
+            self.confirm(containers, round.is_ok());
             let rest = match round {
                 Ok(settled) => {
                     if std::mem::take(&mut away) {
@@ -283,18 +295,27 @@ impl Announcer {
                     }
                 }
                 () = self.disturbed() => {}
+                () = fencing::changed(fencing.as_mut()) => {}
                 () = sleep(rest) => {}
             }
         };
         let last = match parting {
             Ok(KeysAtShutdown::LeaveKeys) => {
                 self.renewed = None;
-                Arc::clone(&running.borrow())
+                admitted(&mut fencing, &running.borrow())
             }
             Ok(KeysAtShutdown::TakeKeys) | Err(_) => Arc::default(),
         };
         if !matches!(timeout(WITHDRAW_LIMIT, self.part(&last)).await, Ok(Ok(()))) {
             tracing::warn!("the store does not answer, the keys are left to their TTL");
+        }
+    }
+
+    fn confirm(&self, containers: Registrations, is_carried_out: bool) {
+        match &self.confirmation {
+            Some(confirmation) if is_carried_out => confirmation.carried_out(containers),
+            Some(confirmation) => confirmation.given_up(containers),
+            None => {}
         }
     }
 

@@ -9,6 +9,9 @@ use crate::docker::ContainerSummary;
 /// Everything of the cluster. Only its hosts may touch it.
 pub const DIRECTORY: &str = "/_berth/cluster";
 
+/// The name of the cluster's socket, which lies beside that of the engine.
+pub const SOCKET: &str = "cluster.sock";
+
 /// The header by which a host shows the store that it is one.
 pub const HOSTS_KEY: &str = "berth-hosts-key";
 
@@ -68,6 +71,16 @@ pub struct HostSettings {
     pub availability: Availability,
     /// Labels, which count before those that it was started with.
     pub labels: BTreeMap<String, String>,
+}
+
+/// A change of [`HostSettings`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SettingsChange {
+    /// None leaves it as it is.
+    pub availability: Option<Availability>,
+    /// Labels to set; one without a value is removed.
+    pub labels: BTreeMap<String, Option<String>>,
 }
 
 /// `strategy`: which of several hosts that fit gets a container.

@@ -3,34 +3,46 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use berth_sdk::{EngineClient, EtcdClient, EventsOptions, ListOptions, SdkError, SetOptions};
-use berth_wire::cluster::{HostDocument, HostStatus};
-use tokio::sync::Notify;
+use berth_scheduler::AWAY;
+use berth_sdk::{EtcdClient, SdkError, SetOptions};
+use berth_wire::cluster::{HostDocument, HostStatus, Inventory};
+use berth_wire::docker::{ContainerSummary, ImageSummary, NetworkResource};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::state::key;
+use berth_scheduler::keys::of as key;
+
+use crate::cluster::Active;
+use crate::copies::documents::{is_anonymous, is_made_network};
+use crate::refusal::Refusal;
 
 /// Seconds that a host counts as there without a word.
 const LEASE: u64 = 9;
 /// How often it says that it is: two words may be lost.
 const RENEWAL: Duration = Duration::from_secs(3);
+/// Seconds that it counts as there after its process has ended and left the containers running.
+const STRETCHED: u64 = 60;
+/// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
+const SUSPICION: Duration = Duration::from_secs(30);
 /// A burst of changes becomes one document.
 const QUIET: Duration = Duration::from_millis(100);
 /// How often load and memory are told when nothing else has changed.
 const UPKEEP: Duration = Duration::from_secs(30);
 /// Pause after a failure.
-const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(500);
 /// The longest document: the store takes 1.5 MB, some of which the form needs.
 const LONGEST: usize = 1 << 20;
+/// Images, volumes and networks that a host tells of; the others count only while it answers.
+const MOST_LISTED: usize = 1_000;
 
-/// Bytes of a document that the store does not have.
+/// The store's numbers for two refusals.
 const KEY_NOT_FOUND: u16 = 100;
 const COMPARE_FAILED: u16 = 101;
 
 /// Holds the lease of a host for as long as it runs.
 pub(crate) async fn hold_lease(store: EtcdClient, id: String, word: String) {
     let key = key("leases", &id);
-    let mut is_held = false;
+    let (mut is_held, mut suspected) = (false, None::<Instant>);
     loop {
         let options = SetOptions {
             ttl: Some(LEASE),
@@ -38,26 +50,50 @@ pub(crate) async fn hold_lease(store: EtcdClient, id: String, word: String) {
             prev_value: is_held.then(|| word.clone()),
             ..SetOptions::default()
         };
-        let begun = Instant::now();
         match store.set(&key, &word, &options).await {
-            Ok(_) => is_held = true,
-            Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
-                tracing::error!(
-                    host = id,
-                    "another machine is this host of the cluster, too: one is a copy of the other. Run berth leave on the \
-                     copy, and then berth join"
-                );
-                is_held = false;
-                sleep(Duration::from_secs(LEASE)).await;
+            Ok(_) => {
+                is_held = true;
+                sleep(until_renewal()).await;
             }
+            Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
+                is_held = false;
+                if suspected
+                    .replace(Instant::now())
+                    .is_some_and(|last| last.elapsed() < SUSPICION)
+                {
+                    tracing::error!(
+                        host = id,
+                        "another machine is this host of the cluster, too: one is a copy of the other. Run berth leave on the \
+                         copy, and then berth join"
+                    );
+                    sleep(Duration::from_secs(LEASE)).await;
+                }
+            }
+            Err(error) if is_held && error.store_code() == Some(KEY_NOT_FOUND) => is_held = false,
             Err(error) => {
-                is_held = is_held && error.store_code() != Some(KEY_NOT_FOUND);
                 tracing::debug!(error = error.chain(), "the host's lease was not renewed");
                 sleep(PAUSE).await;
-                continue;
             }
         }
-        sleep(RENEWAL.saturating_sub(begun.elapsed())).await;
+    }
+}
+
+/// All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
+fn until_renewal() -> Duration {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let into = u64::try_from(now.as_millis() % RENEWAL.as_millis()).unwrap_or(0);
+    RENEWAL - Duration::from_millis(into)
+}
+
+/// Tells the others that this process ends and its containers run on.
+pub(crate) async fn step_away(host: &Active) {
+    let options = SetOptions {
+        ttl: Some(STRETCHED),
+        prev_value: Some(host.lease.clone()),
+        ..SetOptions::default()
+    };
+    if let Err(error) = host.writer.set(&key("leases", &host.id), AWAY, &options).await {
+        tracing::debug!(error = error.chain(), "the host's lease was not stretched");
     }
 }
 
@@ -78,80 +114,86 @@ pub(crate) async fn write_host(
         .map(drop)
 }
 
-/// Tells what runs here, whenever that changes.
-pub(crate) async fn tell_status(store: EtcdClient, engine: EngineClient, id: String) {
-    let changed = Arc::new(Notify::new());
-    let _events = AbortOnDrop(tokio::spawn(listen(engine.clone(), Arc::clone(&changed))));
-    let key = key("status", &id);
+/// Tells what runs here and what the host has, whenever that changes.
+pub(crate) async fn tell_status(host: Arc<Active>) {
+    let key = key("status", &host.id);
     let (mut told, mut when) = (None, Instant::now());
     loop {
-        match engine
-            .list(&ListOptions {
-                all: true,
-                ..ListOptions::default()
-            })
-            .await
-        {
-            Ok(mut containers) => {
-                // It says how long ago something was, and would change all the time.
-                containers
-                    .iter_mut()
-                    .for_each(|container| container.status.clear());
-                if told.as_ref() != Some(&containers) || when.elapsed() >= UPKEEP {
-                    let status = HostStatus {
-                        containers,
-                        load: load(),
-                        memory_free: memory("MemAvailable:"),
-                        time: now(),
-                        ..HostStatus::default()
-                    };
-                    match store.set(&key, &text_of(&status), &SetOptions::default()).await {
-                        Ok(_) => (told, when) = (Some(status.containers), Instant::now()),
-                        Err(error) => {
-                            tracing::debug!(error = error.chain(), "the host's containers were not told");
-                            sleep(PAUSE).await;
-                            continue;
-                        }
-                    }
-                }
+        let telling = async {
+            let seen = (containers(&host).await?, inventory(&host).await?);
+            if told.as_ref() != Some(&seen) || when.elapsed() >= UPKEEP {
+                let status = HostStatus {
+                    containers: seen.0.clone(),
+                    load: load(),
+                    memory_free: memory("MemAvailable:"),
+                    time: now(),
+                    inventory: seen.1.clone(),
+                };
+                let written = host
+                    .store
+                    .set(&key, &text_of(&status), &SetOptions::default())
+                    .await;
+                written.map_err(|error| Refusal::unavailable(error.chain()))?;
+                (told, when) = (Some(seen), Instant::now());
             }
-            Err(error) => {
-                tracing::debug!(error = error.chain(), "the engine does not answer yet");
-                sleep(PAUSE).await;
-                continue;
-            }
+            Ok::<_, Refusal>(())
+        };
+        if let Err(refusal) = telling.await {
+            tracing::debug!(reason = refusal.message, "the host's containers were not told");
+            sleep(PAUSE).await;
+            continue;
         }
         // Without a change the figures are due some time.
-        drop(timeout(UPKEEP.saturating_sub(when.elapsed()), changed.notified()).await);
+        drop(
+            timeout(
+                UPKEEP.saturating_sub(when.elapsed()),
+                host.news.for_status.notified(),
+            )
+            .await,
+        );
         sleep(QUIET).await;
     }
 }
 
-/// A task that ends with its owner.
-struct AbortOnDrop(tokio::task::JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
+async fn containers(host: &Active) -> Result<Vec<ContainerSummary>, Refusal> {
+    let mut containers: Vec<ContainerSummary> =
+        host.look_up("/containers/json?all=1").await?.unwrap_or_default();
+    for container in &mut containers {
+        // It says how long ago something was, and would change all the time.
+        container.status.clear();
     }
+    Ok(containers)
 }
 
-/// Says when something has happened to containers.
-async fn listen(engine: EngineClient, changed: Arc<Notify>) {
-    let options = EventsOptions {
-        filters: vec![("type".to_owned(), "container".to_owned())],
-        ..EventsOptions::default()
-    };
-    loop {
-        if let Ok(mut events) = engine.events_of(&options).await {
-            // Some may have been missed.
-            changed.notify_one();
-            while let Ok(Some(_)) = events.next_line().await {
-                changed.notify_one();
-            }
-        }
-        sleep(PAUSE).await;
-    }
+async fn inventory(host: &Active) -> Result<Inventory, Refusal> {
+    let images: Vec<ImageSummary> = host.look_up("/images/json").await?.unwrap_or_default();
+    let networks: Vec<NetworkResource> = host.look_up("/networks").await?.unwrap_or_default();
+    let volumes: Value = host.look_up("/volumes").await?.unwrap_or_default();
+    let volumes = volumes["Volumes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|volume| volume["Name"].as_str());
+    let networks = networks
+        .into_iter()
+        .filter(|network| is_made_network(&network.name));
+    Ok(Inventory {
+        images: images
+            .into_iter()
+            .take(MOST_LISTED)
+            .map(|image| (image.id, image.repo_tags))
+            .collect(),
+        volumes: volumes
+            .filter(|name| !is_anonymous(name))
+            .take(MOST_LISTED)
+            .map(str::to_owned)
+            .collect(),
+        networks: networks
+            .take(MOST_LISTED)
+            .map(|network| (network.id, network.name))
+            .collect(),
+        reserved: host.reserved(),
+    })
 }
 
 /// With thousands of containers the labels go first, then the containers that do not run.
@@ -171,6 +213,9 @@ fn text_of(status: &HostStatus) -> String {
         less.containers.retain(|container| container.state == "running");
     }
     while text(&less).len() > LONGEST {
+        if less.containers.is_empty() {
+            less.inventory = Inventory::default();
+        }
         less.containers.truncate(less.containers.len() / 2);
     }
     text(&less)
@@ -200,8 +245,6 @@ pub(crate) fn memory(name: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use berth_wire::docker::ContainerSummary;
-
     use super::*;
 
     #[test]

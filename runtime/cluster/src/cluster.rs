@@ -9,25 +9,32 @@
 //! One change happens at a time. What makes a host belong to the cluster, its document on the disk, is written last and removed first:
 //! a process that is killed in between finds itself on one of the two sides, and the same command can be given again.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
-use berth_sdk::{EngineClient, EtcdClient};
-use berth_wire::cluster::{HOSTS_KEY, HostDocument, HostRow};
+use berth_discovery::announce::Fencing;
+use berth_scheduler::{keys, may_run};
+use berth_sdk::EtcdClient;
+use berth_wire::cluster::{HOSTS_KEY, HostDocument, HostRow, Reserved};
 use http::{HeaderName, HeaderValue};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::agent::{hold_lease, tell_status};
+use crate::agent::{hold_lease, step_away, tell_status};
+use crate::copies::Fetching;
+use crate::copies::news::{News, listen as listen_to_engine};
+use crate::copies::records::Records;
 use crate::door::Door;
 use crate::entrance::Entrance;
 use crate::own_host::{Folder, OwnHost};
 use crate::refusal::Refusal;
 use crate::relay::Relay;
-use crate::roles::StoreHalf;
+use crate::roles::{Advertised, StoreHalf};
 use crate::state::{View, follow};
 use crate::ways::Ways;
 
@@ -37,6 +44,9 @@ mod place;
 mod upkeep;
 
 pub use member::role_of;
+
+/// Longest wait for the store when a host renews its lease or writes about containers; then it tries again.
+const LONGEST_WRITE: Duration = Duration::from_secs(2);
 
 /// What a cluster has to know of this process.
 #[derive(Debug, Clone)]
@@ -51,6 +61,12 @@ pub struct ClusterSettings {
     pub host_name: String,
     /// The directory in the store where containers are registered.
     pub services: String,
+    /// The labels that the process was started with.
+    pub labels: BTreeMap<String, String>,
+    /// What constraints can ask for without a label.
+    pub facts: BTreeMap<String, String>,
+    /// The engine's own bridge, which leads to no other host.
+    pub bridge: String,
 }
 
 /// What the tasks of a host share that belongs to a cluster.
@@ -62,9 +78,22 @@ pub(crate) struct Active {
     pub(crate) ways: Arc<Ways>,
     /// A client with the hosts' key.
     pub(crate) store: EtcdClient,
+    /// The same for many small writes.
+    pub(crate) writer: EtcdClient,
     pub(crate) view: watch::Receiver<Arc<View>>,
+    /// The value of the host's lease, another one after each start.
+    pub(crate) lease: String,
+    /// The engine's own socket.
+    pub(crate) engine: PathBuf,
+    pub(crate) records: Records,
+    pub(crate) news: News,
+    pub(crate) fetching: Fetching,
+    /// Containers of one group need the same network at the same moment.
+    pub(crate) making_network: tokio::sync::Mutex<()>,
+    /// What the containers of the host's own socket have taken.
+    reserved: Mutex<Reserved>,
     own: Mutex<OwnHost>,
-    version: String,
+    settings: ClusterSettings,
 }
 
 impl Active {
@@ -74,6 +103,44 @@ impl Active {
 
     pub(crate) fn name(&self) -> String {
         self.own().name
+    }
+
+    pub(crate) fn reserved(&self) -> Reserved {
+        self.reserved
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub(crate) fn set_reserved(&self, reserved: Reserved) {
+        *self.reserved.lock().unwrap_or_else(PoisonError::into_inner) = reserved;
+        self.news.for_status.notify_one();
+    }
+
+    /// Waits until something is found in the view; none after `limit`, or when the host has left.
+    pub(crate) async fn until<T>(
+        &self,
+        limit: Duration,
+        mut find: impl FnMut(&View) -> Option<T>,
+    ) -> Option<T> {
+        let (mut views, mut found) = (self.view.clone(), None);
+        let waiting = views.wait_for(|view| {
+            found = find(view);
+            found.is_some()
+        });
+        drop(tokio::time::timeout(limit, waiting).await);
+        found
+    }
+
+    fn advertised(&self) -> Advertised {
+        Advertised {
+            address: self.own().address,
+            store: self.store.clone(),
+            fencing: Fencing {
+                note: keys::of("registrations", &self.id),
+                fences: self.records.fences(),
+            },
+        }
     }
 
     /// Changes the document on the disk, and what is known here.
@@ -94,7 +161,10 @@ impl Active {
         HostDocument {
             is_member: own.is_member,
             since: own.since,
-            ..crate::join::describe(own.id, &own.name, &self.version, own.address, own.port)
+            labels: self.settings.labels.clone(),
+            facts: self.settings.facts.clone(),
+            takes_containers: true,
+            ..crate::join::describe(own.id, &own.name, &self.settings.version, own.address, own.port)
         }
     }
 }
@@ -155,6 +225,54 @@ impl Cluster {
         *self.running() = None;
     }
 
+    /// The engine is about to end: what happens to its containers now is no news for the others. If they run on, the lease is
+    /// stretched, so that nothing moves during an upgrade.
+    pub async fn engine_ends(&self, keeps_containers: bool) {
+        let Some(active) = self.active() else { return };
+        let agents = self
+            .running()
+            .as_mut()
+            .map(|running| std::mem::take(&mut running.agents));
+        agents.unwrap_or_default().shutdown().await;
+        if keeps_containers {
+            step_away(&active).await;
+        }
+    }
+
+    /// How containers are to be registered; none without a cluster.
+    #[must_use]
+    pub fn advertised(&self) -> Option<Advertised> {
+        self.active().map(|active| active.advertised())
+    }
+
+    /// The engine wants to start a container after its own start. None lets it; else the answer comes when the cluster has said
+    /// whether the container is still this host's.
+    pub fn hold(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
+        let active = self.active()?;
+        let record = active.records.get(id)?;
+        active.records.starting().insert(id.to_owned());
+        let id = id.to_owned();
+        (!record.is_bound).then_some(async move {
+            tracing::info!(container = id, "the container starts when the cluster has said that it has not moved");
+            let mut fences = active.records.fences();
+            tokio::select! {
+                // A host that has left its cluster keeps its containers.
+                _ = active.until(Duration::MAX, |view| may_run(view, active.agent(), &id, record.generation).then_some(())) => true,
+                _ = fences.wait_for(|fences| !fences.contains_key(&id)) => false,
+            }
+        })
+    }
+
+    /// The engine has started that container, or will not.
+    pub fn passed(&self, id: &str) {
+        if let Some(active) = self
+            .active()
+            .filter(|active| active.records.starting().remove(id))
+        {
+            active.news.of_container(id);
+        }
+    }
+
     /// Goes on as the host that this one was. Its store has its role already.
     ///
     /// # Errors
@@ -167,10 +285,6 @@ impl Cluster {
 
     fn running(&self) -> MutexGuard<'_, Option<Running>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn engine(&self) -> PathBuf {
-        self.settings.engine.clone()
     }
 
     pub(crate) fn active(&self) -> Option<Arc<Active>> {
@@ -215,24 +329,41 @@ impl Cluster {
             folder: self.folder.clone(),
             ways,
             store: store.clone(),
+            writer: store.clone().keeping_connections().with_limit(LONGEST_WRITE),
             view,
-            version: self.settings.version.clone(),
+            lease: random_word()?,
+            engine: self.settings.engine.clone(),
+            records: Records::open(&self.folder, &own.id)?,
+            news: News::default(),
+            fetching: Fetching::default(),
+            making_network: tokio::sync::Mutex::default(),
+            reserved: Mutex::default(),
+            settings: self.settings.clone(),
             own: Mutex::new(own),
         });
         let entrance = Arc::new(Entrance {
             host: Arc::clone(&active),
-            engine: self.settings.engine.clone(),
             store: store_at.subscribe(),
         });
-        let door = Arc::new(Door::new(Arc::clone(&active), self.settings.engine.clone()));
+        let door = Arc::new(Door::new(Arc::clone(&active)));
         let socket = self.half.open_door().await?;
         let (mut tasks, mut agents) = (JoinSet::new(), JoinSet::new());
-        tasks.spawn(follow(store.clone(), views));
+        tasks.spawn(follow(
+            store.clone().keeping_connections(),
+            active.id.clone(),
+            views,
+        ));
         tasks.spawn(entrance.serve(listener));
         tasks.spawn(door.serve(socket));
-        agents.spawn(hold_lease(store.clone(), active.id.clone(), random_word()?));
-        let engine = EngineClient::unix(&self.settings.engine);
-        agents.spawn(tell_status(store, engine, active.id.clone()));
+        agents.spawn(hold_lease(
+            store.with_limit(LONGEST_WRITE),
+            active.id.clone(),
+            active.lease.clone(),
+        ));
+        agents.spawn(listen_to_engine(Arc::clone(&active)));
+        agents.spawn(tell_status(Arc::clone(&active)));
+        agents.spawn(crate::copies::run(Arc::clone(&active)));
+        agents.spawn(crate::schedule::run(Arc::clone(&active)));
         agents.spawn(upkeep::run(self.this.clone(), Arc::clone(&active)));
         *self.running() = Some(Running {
             active,
@@ -258,7 +389,7 @@ async fn listen(own: &OwnHost) -> Result<TcpListener, Refusal> {
 }
 
 /// 128 random bits in hexadecimal digits.
-fn random_word() -> Result<String, Refusal> {
+pub(crate) fn random_word() -> Result<String, Refusal> {
     let mut bytes = [0_u8; 16];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
         .map_err(|error| Refusal::failed("getting random numbers", &error))?;

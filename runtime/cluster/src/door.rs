@@ -10,13 +10,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_wire::cluster::HostDocument;
-use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 use tokio::io::{AsyncWriteExt as _, Interest, copy_bidirectional};
@@ -25,10 +23,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::Active;
-use crate::exchange::{Answer, ask};
+use crate::engines::OWN_ANSWER;
+use crate::exchange::Answer;
 use crate::refusal::Refusal;
-use crate::state::place;
-use crate::ways::{Duplex, LONGEST_WAY, Purpose};
+use crate::schedule::Fate;
+use crate::ways::{Duplex, LONGEST_WAY};
 use head::Head;
 
 mod create;
@@ -38,22 +37,25 @@ mod head;
 mod images;
 mod lists;
 mod merge;
+mod names;
+mod networks;
+mod pins;
+mod request;
 
-/// Longest wait for the answer of another host when all are asked.
-const LONGEST_ANSWER: Duration = Duration::from_millis(1_000);
-/// Longest wait for the engine of this host, without which there is no answer at all.
-const OWN_ANSWER: Duration = Duration::from_secs(20);
+/// Longest wait for another host's answer about one thing: a busy host must not be taken for one that does not have it.
+const LONGEST_ANSWER: Duration = Duration::from_secs(5);
 /// How often is looked whether a client is still there that says nothing.
 const LOOK: Duration = Duration::from_secs(1);
 /// Pause after an accept that failed.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// What hosts have answered, this one first.
+type Answers = Vec<(Arc<HostDocument>, Result<Answer, Refusal>)>;
+
 /// The door of a host.
 #[derive(Debug)]
 pub(crate) struct Door {
     host: Arc<Active>,
-    /// The engine's own socket.
-    engine: PathBuf,
     /// The hosts of processes that were added to containers lately.
     execs: Mutex<HashMap<String, String>>,
 }
@@ -75,10 +77,9 @@ impl Plan {
 }
 
 impl Door {
-    pub(crate) fn new(host: Arc<Active>, engine: PathBuf) -> Self {
+    pub(crate) fn new(host: Arc<Active>) -> Self {
         Self {
             host,
-            engine,
             execs: Mutex::default(),
         }
     }
@@ -113,13 +114,13 @@ impl Door {
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         let outcome = match (head.method.as_str(), &segments[..]) {
             ("GET", ["events"]) => return self.events(&head, client).await,
-            ("POST", ["containers", "create"]) => return self.create(&mut head, client).await,
-            ("POST", ["containers", reference, "rename"]) => {
-                return self.rename(&head, client, reference).await;
-            }
-            ("POST", ["networks", _, "connect" | "disconnect"]) => {
+            ("POST", ["containers", "create"]) => {
                 let body = head.read_body(&mut client).await?;
-                self.of_network_change(&head, &body).await
+                self.create(&head, &body).await
+            }
+            ("POST", ["networks", network, "connect" | "disconnect"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.of_network_change(&head, network, &body).await
             }
             _ => self.plan(&head, &segments).await,
         };
@@ -137,7 +138,7 @@ impl Door {
             Ok(Plan::Answer(status, document)) => return answer(&mut client, status, &document).await,
             Err(refusal) => return refuse(&mut client, &refusal).await,
         };
-        match self.connect(&host).await {
+        match self.host.connect(&host).await {
             Ok(engine) => pass(client, engine, &head.with_target(&target), head.is_upgrade()).await,
             Err(refusal) => refuse(&mut client, &refusal).await,
         }
@@ -155,6 +156,8 @@ impl Door {
             ("GET", ["system", "df"]) => self.disk_use(head).await,
             ("POST", [kind, "prune"]) if *kind != "build" => self.prune(head),
             ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
+            ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
+            ("DELETE", ["containers", reference]) => self.remove(head, reference).await,
             (_, ["containers", reference, ..]) => {
                 let (host, id) = self.find_container(reference).await?;
                 Ok(Plan::Of(host, head.with_segment(1, &id)))
@@ -190,62 +193,77 @@ impl Door {
         self.host.view.borrow().hosts.values().cloned().collect()
     }
 
-    /// A connection with the engine of a host.
-    async fn connect(&self, id: &str) -> Result<Box<dyn Duplex>, Refusal> {
-        if id == self.host.id {
-            let engine = UnixStream::connect(&self.engine).await;
-            let engine =
-                engine.map_err(|error| Refusal::failed("calling the engine of this host", &error))?;
-            return Ok(Box::new(engine));
+    /// A container of a silent host is removed from the cluster by force; that host removes its copy when it is back.
+    async fn remove(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Plan, Refusal> {
+        let (host, id) = self.find_container(reference).await?;
+        let view = Arc::clone(&self.host.view.borrow());
+        let Some(container) = view
+            .containers
+            .get(&id)
+            .filter(|_| host != self.host.id && !view.is_ready(&host))
+        else {
+            return Ok(Plan::Of(host, head.with_segment(1, &id)));
+        };
+        if !head.flag("force") {
+            let host = view.host_name(&host);
+            return Err(Refusal::unavailable(format!(
+                "{host} does not answer, and the container may still run there: remove it by force (rm -f), and {host} stops it \
+                 when it is back"
+            )));
         }
-        let host = self.host.view.borrow().hosts.get(id).cloned();
-        let host = host.ok_or_else(|| Refusal::unavailable("the host has left the cluster"))?;
         match self
             .host
-            .ways
-            .call(&place(&host.address, host.port), Purpose::Engine)
+            .write_for_client(&berth_scheduler::retire(&id, container))
             .await
         {
-            Ok(engine) => Ok(Box::new(engine)),
-            Err(error) => Err(Refusal::unavailable(format!("{}: {error}", self.silence(&host)))),
+            Fate::Seen => Ok(Plan::Answer(StatusCode::NO_CONTENT, serde_json::Value::Null)),
+            Fate::Refused => Err(Refusal::unavailable(
+                "the container has moved meanwhile: try again",
+            )),
+            Fate::Unknown => Err(Refusal::unavailable("the cluster's store does not answer")),
         }
     }
 
-    /// A host that does not answer, in words.
-    fn silence(&self, host: &HostDocument) -> String {
-        match self.host.view.borrow().silent_for(&host.id) {
-            Some(silent) => format!("{} silent for {} s", host.name, silent.as_secs()),
-            None => format!("{} does not answer", host.name),
+    /// Asks all engines at once, for a list. A host that is silent costs a second.
+    async fn ask_all(self: &Arc<Self>, target: &str) -> Answers {
+        self.ask_some(target, |_| true, LONGEST_WAY + Duration::from_millis(50))
+            .await
+    }
+
+    /// Asks the other hosts for something that one of them may have: those with a lease, and the rest only if none of these has it.
+    async fn ask_others(self: &Arc<Self>, target: &str) -> Answers {
+        let view = Arc::clone(&self.host.view.borrow());
+        let is_there = |host: &str| host != self.host.id && !view.is_lost(host);
+        let answers = self.ask_some(target, is_there, LONGEST_ANSWER).await;
+        if answers
+            .iter()
+            .any(|(_, answer)| answer.as_ref().is_ok_and(|answer| answer.status.is_success()))
+        {
+            return answers;
         }
+        self.ask_some(
+            target,
+            |host| host != self.host.id && view.is_lost(host),
+            LONGEST_WAY,
+        )
+        .await
     }
 
-    /// Asks the engine of a host.
-    pub(crate) async fn ask(&self, id: &str, target: &str, limit: Duration) -> Result<Answer, Refusal> {
-        let engine = self.connect(id).await?;
-        let limit = if id == self.host.id { OWN_ANSWER } else { limit };
-        let answer = ask(engine, Method::GET, target, Bytes::new(), limit).await;
-        answer.map_err(|error| Refusal::unavailable(format!("no answer: {error}")))
-    }
-
-    /// Asks all engines at once. A host that is silent costs a second.
-    async fn ask_all(
+    async fn ask_some(
         self: &Arc<Self>,
         target: &str,
-        but: Option<&str>,
-    ) -> Vec<(Arc<HostDocument>, Result<Answer, Refusal>)> {
+        is_asked: impl Fn(&str) -> bool,
+        limit: Duration,
+    ) -> Answers {
         let mut asking = JoinSet::new();
-        for host in self
-            .hosts()
-            .into_iter()
-            .filter(|host| Some(host.id.as_str()) != but)
-        {
+        for host in self.hosts().into_iter().filter(|host| is_asked(&host.id)) {
             let (door, target) = (Arc::clone(self), target.to_owned());
             asking.spawn(async move {
-                let answer = door.ask(&host.id, &target, LONGEST_ANSWER);
+                let answer = door.host.ask(&host.id, &target, limit);
                 let limit = if host.id == door.host.id {
                     OWN_ANSWER
                 } else {
-                    LONGEST_WAY + Duration::from_millis(50)
+                    limit
                 };
                 let answer = tokio::time::timeout(limit, answer).await;
                 let answer = answer.unwrap_or_else(|_| Err(Refusal::unavailable("no answer in time")));
@@ -301,7 +319,11 @@ async fn gone(client: UnixStream) {
 
 /// Answers here, as Docker's API does.
 async fn answer(client: &mut UnixStream, status: StatusCode, document: &impl Serialize) -> io::Result<()> {
-    let body = serde_json::to_vec(document)?;
+    let body = if status == StatusCode::NO_CONTENT {
+        Vec::new()
+    } else {
+        serde_json::to_vec(document)?
+    };
     let head = format!(
         "HTTP/1.1 {status}\r\nApi-Version: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nOstype: linux\r\n\
          Connection: close\r\n\r\n",

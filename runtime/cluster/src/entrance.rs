@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,8 +42,6 @@ const LONGEST: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Entrance {
     pub(crate) host: Arc<Active>,
-    /// The engine's own socket.
-    pub(crate) engine: PathBuf,
     /// Where the store of this host serves clients, if it is a member.
     pub(crate) store: watch::Receiver<Option<SocketAddr>>,
 }
@@ -98,7 +95,7 @@ impl Entrance {
                 .await
                 .map_err(|_| io::ErrorKind::TimedOut)?,
             _ if !self.is_known(&caller) => Err(refused()),
-            Some(Purpose::Engine) => pipe(&mut stream, UnixStream::connect(&self.engine).await?).await,
+            Some(Purpose::Engine) => pipe(&mut stream, UnixStream::connect(&self.host.engine).await?).await,
             Some(Purpose::Store) => {
                 let store = *self.store.borrow();
                 let store = store.ok_or(io::ErrorKind::NotConnected)?;

@@ -10,8 +10,10 @@ use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::refusal::Refusal;
@@ -32,6 +34,41 @@ impl Answer {
     pub(crate) fn document<T: DeserializeOwned>(&self) -> io::Result<T> {
         serde_json::from_slice(&self.body).map_err(io::Error::other)
     }
+
+    /// Itself, or the engine's refusal in its own words.
+    pub(crate) fn success(self) -> Result<Self, Refusal> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        let document: Value = self.document().unwrap_or_default();
+        let message = document["message"].as_str().map(str::to_owned);
+        Err(Refusal {
+            status: self.status.as_u16(),
+            message: message.unwrap_or_else(|| String::from_utf8_lossy(&self.body).trim().to_owned()),
+        })
+    }
+
+    /// The same for an answer that tells of progress: its last line is the failure, if there is one.
+    pub(crate) fn finished(self) -> Result<(), Refusal> {
+        let body = self.success()?.body;
+        let text = String::from_utf8_lossy(&body);
+        let last: Value =
+            serde_json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
+        last["error"]
+            .as_str()
+            .map_or(Ok(()), |error| Err(Refusal::unavailable(error)))
+    }
+}
+
+/// A text as a part of a path or a value of a query.
+pub(crate) fn encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// The path of an image, whose name may have several parts.
+pub(crate) fn image_path(image: &str, action: &str) -> String {
+    let parts: Vec<String> = image.split('/').map(encode).collect();
+    format!("/images/{}/{action}", parts.join("/"))
 }
 
 /// Asks, and waits for the answer so long at most.
@@ -130,4 +167,14 @@ pub(crate) async fn consult<T: DeserializeOwned>(
         });
     }
     answer.document().map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::image_path;
+
+    #[test]
+    fn names_of_several_parts_keep_them() {
+        assert_eq!(image_path("a/b:1", "json"), "/images/a/b%3A1/json");
+    }
 }

@@ -16,9 +16,10 @@ use crate::agent::{memory, now, write_host};
 use crate::authority::Pair;
 use crate::exchange::consult;
 use crate::refusal::Refusal;
-use crate::state::{View, key, place};
+use crate::state::{View, place};
 use crate::token::Token;
 use crate::ways::call_stranger;
+use berth_scheduler::keys::of as key;
 
 /// The requests at the entrance.
 pub(crate) const JOIN: &str = "/join";
@@ -288,7 +289,7 @@ mod tests {
                 name: name.to_owned(),
                 ..HostDocument::default()
             };
-            view.hosts.insert(id.to_owned(), Arc::new(host));
+            view.state.hosts.insert(id.to_owned(), Arc::new(host));
         }
         assert_eq!(free_name(&view, "3", "raspberrypi"), "raspberrypi-3");
         assert_eq!(

@@ -8,8 +8,9 @@
 //!                                                   └──► the store, for hosts whose own store is only a gateway
 //! ```
 //!
-//! Every host writes its own documents to the store and nobody else's, and follows all of them (`state.rs`). So no host leads: what
-//! follows from the documents, such as whose store is a member, each host works out for itself, and all come to the same.
+//! Every host writes its own documents to the store and follows those of all (`state.rs`). Whose store is a member, each host works
+//! out for itself. One host at a time schedules (`schedule.rs`), and the agent of each has its engine run what was placed there
+//! (`copies.rs`); both only carry out what [`berth_scheduler`] decides.
 //!
 //! A request for a container goes to the engine of its host as the client sent it, byte by byte, with a connection of its own.
 //! Reading and writing HTTP anew was the alternative; it would have to know each way in which docker's clients turn a connection into
@@ -19,7 +20,9 @@
 mod agent;
 mod authority;
 mod cluster;
+mod copies;
 mod door;
+mod engines;
 mod entrance;
 mod exchange;
 mod join;
@@ -28,7 +31,9 @@ mod page;
 mod refusal;
 mod relay;
 mod roles;
+mod schedule;
 mod state;
+mod steering;
 mod swarm;
 mod token;
 mod ways;
@@ -37,5 +42,6 @@ pub use cluster::{Cluster, ClusterSettings, role_of};
 pub use own_host::{OwnHost, own_host};
 pub use refusal::Refusal;
 pub use relay::Relay;
-pub use roles::{MemberSettings, StoreHalf, StoreRole, Working};
+pub use roles::{Advertised, MemberSettings, StoreHalf, StoreRole, Working};
+pub use steering::check_label;
 pub use swarm::SwarmAnswer;

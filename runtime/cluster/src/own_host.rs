@@ -86,6 +86,35 @@ impl Folder {
         Self(data_dir.join("cluster"))
     }
 
+    /// A folder in this one.
+    pub(crate) fn below(&self, name: &str) -> Self {
+        Self(self.0.join(name))
+    }
+
+    /// The names of its files; none if it is not there.
+    pub(crate) fn files(&self) -> Result<Vec<String>, Refusal> {
+        let names = fs::read_dir(&self.0).and_then(|entries| {
+            entries
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                .collect()
+        });
+        match names {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            names => names.map_err(|error| Refusal::failed(&format!("reading {}", self.0.display()), &error)),
+        }
+    }
+
+    /// Removes a file if it is there.
+    pub(crate) fn remove_file(&self, file: &str) -> Result<(), Refusal> {
+        match fs::remove_file(self.path(file)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(Refusal::failed(
+                &format!("removing {}", self.path(file).display()),
+                &error,
+            )),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     pub(crate) fn path(&self, file: &str) -> PathBuf {
         self.0.join(file)
     }
@@ -151,10 +180,7 @@ impl Folder {
     /// The host belongs to no cluster any more. The document goes first: without it the rest means nothing.
     pub(crate) fn remove(&self) -> Result<(), Refusal> {
         let failed = |error: io::Error| Refusal::failed(&format!("removing {}", self.0.display()), &error);
-        match fs::remove_file(self.path(HOST)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-            Ok(()) | Err(_) => {}
-        }
+        self.remove_file(HOST)?;
         match fs::remove_dir_all(&self.0) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
             Ok(()) | Err(_) => Ok(()),

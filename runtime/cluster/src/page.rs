@@ -7,7 +7,6 @@ use berth_wire::docker::FrameDecoder;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::door::Door;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -45,8 +44,7 @@ impl Cluster {
                 let is_id = container.bytes().all(|letter| letter.is_ascii_hexdigit());
                 let target =
                     format!("/containers/{container}/logs?stdout=1&stderr=1&timestamps=1&tail={LINES}");
-                let door = Door::new(active, self.engine());
-                let answer = door.ask(host, &target, PATIENCE).await.ok()?;
+                let answer = active.ask(host, &target, PATIENCE).await.ok()?;
                 (is_id && answer.status.is_success()).then(|| (TEXT, plain(&answer.body)))
             }
             _ => None,

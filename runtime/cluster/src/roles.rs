@@ -7,6 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use berth_discovery::announce::Fencing;
+use berth_sdk::EtcdClient;
 use tokio::net::UnixListener;
 
 use crate::refusal::Refusal;
@@ -23,11 +25,22 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// The addresses for clients, those without TLS only.
     fn addresses(&self) -> Vec<SocketAddr>;
 
-    /// Has published ports registered at the address where other hosts reach this one; `None`: as without a cluster.
-    fn advertise(&self, address: Option<String>) -> Working<'_, ()>;
+    /// Has containers registered as those of a cluster's host; `None`: as without a cluster.
+    fn advertise(&self, advertised: Option<Advertised>) -> Working<'_, ()>;
 
     /// Opens the cluster's own socket.
     fn open_door(&self) -> Working<'_, UnixListener>;
+}
+
+/// How a host of a cluster registers its containers.
+#[derive(Debug, Clone)]
+pub struct Advertised {
+    /// Where other hosts reach its published ports.
+    pub address: String,
+    /// A client with the hosts' key.
+    pub store: EtcdClient,
+    /// What keeps it from registering containers that have moved.
+    pub fencing: Fencing,
 }
 
 /// What the store of a host is.
@@ -106,7 +119,7 @@ mod tests {
                 is_member: number < members,
                 ..HostDocument::default()
             };
-            view.hosts.insert(host.id.clone(), Arc::new(host));
+            view.state.hosts.insert(host.id.clone(), Arc::new(host));
         }
         view
     }

@@ -1,93 +1,88 @@
-//! What the hosts have told about themselves, followed in the store.
-//!
-//! ```text
-//!   leases/ID   goes 9 s after the last word of a host ─┐
-//!   hosts/ID    what it is                              ├──► one view, the same on every host
-//!   status/ID   what runs there, and how busy it is  ───┘
-//! ```
+//! What the hosts have told about themselves and their containers, followed in the store. [`berth_scheduler::keys`] lists the keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::{EventOrGap, Events, list};
-use berth_sdk::EtcdClient;
-use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow, HostStatus};
+use berth_discovery::follow::{EventOrGap, Events, missing_at};
+use berth_scheduler::State;
+use berth_sdk::{EtcdClient, Failures, KeysCall};
+use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
+use berth_wire::etcd::Node;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Pause after a failure before the store is asked again.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(200);
+/// After this time without an event a gateway asks anew: the member behind it may have died without a word.
+const GATEWAY_WATCH: Duration = Duration::from_secs(3);
+/// The same for a member, whose own store ends the connection if it fails.
+const MEMBER_WATCH: Duration = Duration::from_secs(30);
 
-/// All hosts.
+/// The state, and what this host has seen of its history.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
-    pub(crate) hosts: BTreeMap<String, Arc<HostDocument>>,
-    pub(crate) status: BTreeMap<String, Arc<HostStatus>>,
-    /// Those with a lease.
-    alive: BTreeSet<String>,
-    /// Since when the others have none, as far as it was seen.
+    pub(crate) state: State,
+    /// Since when hosts have no lease, as far as it was seen.
     silent: BTreeMap<String, Instant>,
     /// The store was read: a host that is not here does not belong to the cluster.
     pub(crate) is_known: bool,
 }
 
-/// The key of a document.
-pub(crate) fn key(kind: &str, id: &str) -> String {
-    format!("{DIRECTORY}/{kind}/{id}")
+impl Deref for View {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
 }
 
 impl View {
-    fn of(files: BTreeMap<String, String>, before: &View) -> View {
+    /// The view of a whole listing, which the store made at this index.
+    fn of(listing: Node, index: u64, before: &View) -> View {
         let mut view = View {
             silent: before.silent.clone(),
             is_known: true,
             ..View::default()
         };
-        for (key, value) in files {
-            view.apply(&key, Some(&value));
+        (view.state.index, view.state.version) = (index, before.version + 1);
+        let mut nodes = vec![listing];
+        while let Some(node) = nodes.pop() {
+            if let Some(value) = node.value.filter(|_| !node.dir) {
+                view.state.apply(&node.key, Some(&value), node.modified_index);
+            }
+            nodes.extend(node.nodes);
         }
         view.note_silence();
         view
     }
 
     /// A key has this value from now on, or is gone.
-    fn apply(&mut self, key: &str, value: Option<&str>) {
-        let name = key
-            .strip_prefix(DIRECTORY)
-            .and_then(|rest| rest.strip_prefix('/'));
-        let Some((kind, id)) = name.and_then(|name| name.split_once('/')) else {
-            return;
-        };
-        let id = id.to_owned();
-        match (kind, value) {
-            ("leases", Some(_)) => {
-                self.silent.remove(&id);
-                self.alive.insert(id);
-            }
-            ("leases", None) => drop(self.alive.remove(&id)),
-            ("hosts", None) => drop(self.hosts.remove(&id)),
-            ("status", None) => drop(self.status.remove(&id)),
-            // What a newer berth writes in another way is as good as nothing.
-            ("hosts", Some(value)) => {
-                if let Ok(host) = serde_json::from_str(value) {
-                    self.hosts.insert(id, Arc::new(host));
-                }
-            }
-            ("status", Some(value)) => {
-                if let Ok(status) = serde_json::from_str(value) {
-                    self.status.insert(id, Arc::new(status));
-                }
-            }
-            _ => {}
-        }
+    fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
+        self.state.apply(key, value, index);
+        self.note_silence();
     }
 
     fn note_silence(&mut self) {
-        self.silent.retain(|id, _| self.hosts.contains_key(id));
-        for id in self.hosts.keys().filter(|id| !self.alive.contains(*id)) {
+        let state = &self.state;
+        self.silent
+            .retain(|id, _| state.hosts.contains_key(id) && state.is_lost(id));
+        for id in state.hosts.keys().filter(|id| state.is_lost(id)) {
             self.silent.entry(id.clone()).or_insert_with(Instant::now);
         }
+    }
+
+    /// All labels of a host: those that it was started with, and over them those of operators.
+    pub(crate) fn labels(&self, host: &HostDocument) -> BTreeMap<String, String> {
+        let mut labels = host.labels.clone();
+        labels.extend(
+            self.settings
+                .get(&host.id)
+                .into_iter()
+                .flat_map(|settings| settings.labels.clone()),
+        );
+        labels
     }
 
     /// For how long nothing was heard of a host; `None` for one that is there.
@@ -115,7 +110,12 @@ impl View {
             containers: count(containers.len()),
             load: status.map_or(0.0, |status| status.load),
             memory_free: status.map_or(0, |status| status.memory_free),
-            ..HostRow::default()
+            has_vote: None,
+            settings: self
+                .settings
+                .get(&host.id)
+                .map(|settings| (**settings).clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -143,10 +143,20 @@ pub(crate) fn place(host: &str, port: u16) -> String {
     }
 }
 
-/// Follows the documents for as long as somebody wants to know.
-pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
+/// Everything, by a majority: a member that is behind would take the view back in time.
+async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
+    match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
+        Ok(answer) => Ok((answer.event.node, answer.index)),
+        Err(failures) => missing_at(&failures)
+            .map(|index| (Node::default(), index))
+            .ok_or(failures),
+    }
+}
+
+/// Follows the documents for as long as somebody wants to know; `own` is the id of this host.
+pub(crate) async fn follow(store: EtcdClient, own: String, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
-        let (files, index) = match list(&store, DIRECTORY).await {
+        let (listing, index) = match list(&store).await {
             Ok(listed) => listed,
             Err(failures) => {
                 let error = failures.into_error().chain();
@@ -155,12 +165,14 @@ pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
                 continue;
             }
         };
-        let view = View::of(files, &views.borrow());
+        let view = View::of(listing, index, &views.borrow());
         views.send_replace(Arc::new(view));
         let mut events = Events::new(&store, DIRECTORY, true, Some(index + 1));
         loop {
-            match events.next().await {
-                Ok(EventOrGap::Event(answer)) => {
+            let is_member = views.borrow().hosts.get(&own).is_some_and(|host| host.is_member);
+            let patience = if is_member { MEMBER_WATCH } else { GATEWAY_WATCH };
+            match timeout(patience, events.next()).await {
+                Ok(Ok(EventOrGap::Event(answer))) => {
                     let node = answer.event.node;
                     let is_gone = matches!(
                         answer.event.action.as_str(),
@@ -168,14 +180,13 @@ pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
                     );
                     let value = node.value.filter(|_| !is_gone);
                     views.send_modify(|view| {
-                        let view = Arc::make_mut(view);
-                        view.apply(&node.key, value.as_deref());
-                        view.note_silence();
+                        Arc::make_mut(view).apply(&node.key, value.as_deref(), node.modified_index)
                     });
                 }
-                Ok(EventOrGap::Resumed) => {}
-                Ok(EventOrGap::Gap(_)) => break,
-                Err(_) => sleep(PAUSE).await,
+                // The store may have been restored meanwhile, and have passed the old index again.
+                Ok(Ok(EventOrGap::Resumed | EventOrGap::Gap(_))) => break,
+                Ok(Err(_)) => sleep(PAUSE).await,
+                Err(_) => {}
             }
         }
     }
@@ -183,6 +194,8 @@ pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
 
 #[cfg(test)]
 mod tests {
+    use berth_scheduler::keys::of as key;
+
     use super::*;
 
     fn host(id: &str, is_member: bool) -> String {
@@ -204,23 +217,24 @@ mod tests {
             (key("hosts", "bb"), host("bb", true)),
             (key("leases", "a"), "x".to_owned()),
         ];
-        let mut view = View::of(files.into(), &View::default());
+        let mut view = View::of(Node::default(), 1, &View::default());
+        for (key, value) in files {
+            view.apply(&key, Some(&value), 2);
+        }
         assert_eq!(
             (view.silent_for("a"), view.silent_for("bb").is_some()),
             (None, true)
         );
         assert_eq!(view.members(""), ["192.0.2.1:2377", "192.0.2.2:2377"]);
-        view.apply(&key("leases", "bb"), Some("y"));
-        view.apply(&key("leases", "a"), None);
-        view.note_silence();
+        view.apply(&key("leases", "bb"), Some("y"), 3);
+        view.apply(&key("leases", "a"), None, 3);
         assert_eq!(view.members(""), ["192.0.2.2:2377", "192.0.2.1:2377"]);
         assert_eq!(view.members("a"), ["192.0.2.2:2377"]);
-        view.apply(&key("hosts", "a"), None);
-        view.note_silence();
+        view.apply(&key("hosts", "a"), None, 3);
         assert_eq!(view.rows("bb").len(), 1);
         assert!(view.rows("bb")[0].is_own && view.rows("bb")[0].silent.is_none());
-        view.apply(&key("hosts", "c"), Some("not a document"));
-        view.apply("/other", Some("x"));
+        view.apply(&key("hosts", "c"), Some("not a document"), 3);
+        view.apply("/other", Some("x"), 3);
         assert_eq!(view.hosts.len(), 1);
     }
 }

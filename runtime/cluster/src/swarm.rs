@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use berth_wire::cluster::{HostRow, JoinRequest};
+use berth_wire::cluster::{HostRow, JoinRequest, MoveRow};
 use http::StatusCode;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -37,6 +38,11 @@ fn found(document: impl Serialize) -> Result<Value, Refusal> {
     serde_json::to_value(document).map_err(|error| Refusal::failed("writing an answer", &error))
 }
 
+fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
+    serde_json::from_slice(body)
+        .map_err(|error| Refusal::wrong(format!("the request cannot be read: {error}")))
+}
+
 /// What clients look for in the answer of a host without a cluster.
 fn no_cluster() -> Refusal {
     Refusal::unavailable(
@@ -50,14 +56,17 @@ impl Cluster {
     pub async fn answer(&self, method: &str, path: &[&str], query: &str, body: &[u8]) -> Option<SwarmAnswer> {
         let outcome = match (method, path) {
             ("POST", ["swarm", "init"]) => self.init(body).await,
-            ("POST", ["swarm", "join"]) => match serde_json::from_slice::<JoinRequest>(body) {
-                Ok(request) => self.join(&request).await.map(|()| Value::Null),
-                Err(error) => Err(Refusal::wrong(format!("the request cannot be read: {error}"))),
-            },
+            ("POST", ["swarm", "join"]) => {
+                async { self.join(&read::<JoinRequest>(body)?).await.and_then(found) }.await
+            }
             ("POST", ["swarm", "leave"]) => self.leave().await.map(|()| Value::Null),
             _ if self.active().is_none() => match path {
                 ["berth", "hosts"] => found(self.rows()),
+                ["berth", "placements", ..] => Ok(json!([])),
                 ["swarm" | "nodes", ..] => Err(no_cluster()),
+                ["berth", "hosts" | "strategy" | "moves", ..] => Err(Refusal::unavailable(
+                    "this host belongs to no cluster: berth up makes one, berth join joins one",
+                )),
                 _ => return None,
             },
             ("GET", ["swarm"]) => self.swarm().await,
@@ -75,7 +84,7 @@ impl Cluster {
                 .await
                 .map(|()| Value::Null),
             ("GET", ["berth", "hosts"]) => found(self.rows_with_votes().await),
-            _ => return None,
+            _ => self.steer(method, path, body).await.transpose()?,
         };
         Some(match outcome {
             Ok(document) => SwarmAnswer {
@@ -86,9 +95,37 @@ impl Cluster {
         })
     }
 
+    /// Requests about placement; `None` for others.
+    async fn steer(&self, method: &str, path: &[&str], body: &[u8]) -> Result<Option<Value>, Refusal> {
+        let active = self.active().ok_or_else(no_cluster)?;
+        match (method, path) {
+            ("GET", ["berth", "placements"]) => return found(active.placements(None)).map(Some),
+            ("GET", ["berth", "placements", name]) => return found(active.placements(Some(name))).map(Some),
+            ("GET", ["berth", "moves"]) => return found(active.moves()).map(Some),
+            ("POST", ["berth", "moves"]) => {
+                let wanted: MoveRow = read(body)?;
+                active
+                    .order_move(&wanted.id, &self.row(&wanted.to)?.host.id)
+                    .await?;
+            }
+            ("POST", ["berth", "strategy"]) => active.set_strategy(read(body)?).await?,
+            ("POST", ["berth", "hosts", host]) => {
+                active
+                    .apply_change(&self.row(host)?.host.id, &read(body)?)
+                    .await?
+            }
+            ("POST", ["nodes", host, "update"]) => {
+                active
+                    .apply_node_spec(&self.row(host)?.host.id, &read(body)?)
+                    .await?
+            }
+            _ => return Ok(None),
+        }
+        Ok(Some(Value::Null))
+    }
+
     async fn init(&self, body: &[u8]) -> Result<Value, Refusal> {
-        let request: Value = serde_json::from_slice(body)
-            .map_err(|error| Refusal::wrong(format!("the request cannot be read: {error}")))?;
+        let request: Value = read(body)?;
         let text = |name: &str| request[name].as_str().unwrap_or_default();
         self.up(text("ListenAddr"), text("AdvertiseAddr"))
             .await
@@ -160,11 +197,11 @@ fn node(row: &HostRow) -> Value {
     let state = if row.silent.is_none() { "ready" } else { "down" };
     json!({
         "ID": host.id, "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
-        "Spec": { "Labels": host.labels, "Role": "manager", "Availability": "active" },
+        "Spec": { "Labels": row.settings.labels, "Role": "manager", "Availability": row.settings.availability },
         "Description": {
             "Hostname": host.name, "Platform": { "Architecture": std::env::consts::ARCH, "OS": "linux" },
             "Resources": { "NanoCPUs": i64::from(host.cpus) * 1_000_000_000, "MemoryBytes": host.memory },
-            "Engine": { "EngineVersion": host.version, "Plugins": [] }, "TLSInfo": {},
+            "Engine": { "EngineVersion": host.version, "Labels": host.labels, "Plugins": [] }, "TLSInfo": {},
         },
         "Status": { "State": state, "Addr": host.address },
         "ManagerStatus": {

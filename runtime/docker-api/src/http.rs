@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::system::host_facts;
 use axum::body::Body;
 use berth_buildkit::BuildKit;
 use berth_engine::{EngineHandle, TransferPlaces};

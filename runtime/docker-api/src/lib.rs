@@ -17,5 +17,6 @@ pub use config::{ApiConfig, FrontUser, Hosts, HostsAnswer, TcpConfig, TlsFiles};
 pub use daemon::Daemon;
 pub use error::DaemonError;
 pub use front::{FRONT_MODE, run as run_front};
+pub use http::host_facts;
 pub use socket::bind as bind_socket;
 pub use tls::TlsError;

@@ -129,6 +129,7 @@ impl World {
             users: None,
             services: None,
             names: None,
+            gate: None,
         }
     }
 

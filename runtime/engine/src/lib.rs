@@ -45,7 +45,7 @@ pub use model::execs::{Exec, ExecState, FoundExec};
 pub use model::health::{Health, HealthStatus};
 pub use model::holdings::{OtherEngine, SECOND_ENGINE};
 pub use model::image_names::{ImageNames, with_tag};
-pub use model::inputs::{Change, Created, Found, NetworkRow, NetworkView};
+pub use model::inputs::{Change, Created, Found, Identity, NetworkRow, NetworkView};
 pub use model::lifecycle::Grace;
 pub use model::names::SHORT_ID;
 pub use model::network_failure::NetworkFailure;
@@ -56,6 +56,7 @@ pub use model::registration::{
     Confirmation, Confirmations, InstanceState, RegisteredPort, Registration, Registrations,
 };
 pub use model::services::{LinkedService, Services};
+pub use model::start_gate::{StartGate, Verdict};
 pub use model::subnet::{Subnet, SubnetError};
 pub use service::engine::{Closed, Engine, ShutdownMode};
 pub use service::engine_handle::{

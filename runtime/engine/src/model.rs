@@ -28,5 +28,6 @@ pub(crate) mod processes;
 pub(crate) mod registration;
 pub(crate) mod restart;
 pub(crate) mod services;
+pub(crate) mod start_gate;
 pub(crate) mod subnet;
 pub(crate) mod update;

@@ -37,6 +37,16 @@ impl Hosts {
     /// When one does not start.
     #[must_use]
     pub fn start(berth: &Berth, count: u8) -> Self {
+        Self::start_with(berth, &vec![&[][..]; usize::from(count)])
+    }
+
+    /// The same with these further flags for each.
+    ///
+    /// # Panics
+    /// When one does not start.
+    #[must_use]
+    pub fn start_with(berth: &Berth, flags: &[&[&str]]) -> Self {
+        let count = u8::try_from(flags.len()).unwrap();
         let scratch = Scratch::new();
         let lan = Lan::new(&scratch, count);
         let mut hosts = Self {
@@ -50,7 +60,7 @@ impl Hosts {
                 scratch: Scratch::new(),
                 process: None,
             });
-            hosts.begin(at, &format!("host{at}"));
+            hosts.begin_with(at, &format!("host{at}"), flags[usize::from(at)]);
             let rootfs = busybox_rootfs(hosts.path(at, "").as_path());
             let rootfs = rootfs.to_string_lossy();
             hosts.berth(at, &["import", &rootfs, "app"]).ok();
@@ -105,6 +115,28 @@ impl Hosts {
             let ready = text.get(from..).is_some_and(|text| text.contains("engine ready"));
             ready.then_some(())
         });
+    }
+
+    /// A host loses its power: it says nothing more, and its process and its containers end.
+    ///
+    /// # Panics
+    /// When it is down.
+    pub fn power_off(&mut self, at: u8) {
+        let docker = self.docker(at).remove(0);
+        let ids = docker.ok(&["ps", "-q"]);
+        let inspect = |id| {
+            docker
+                .ok(&["inspect", "-f", "{{.State.Pid}}", id])
+                .parse::<i32>()
+                .unwrap()
+        };
+        let pids: Vec<i32> = ids.lines().map(inspect).filter(|pid| *pid > 0).collect();
+        self.lan.isolate(at);
+        self.process(at).kill();
+        for pid in pids {
+            nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)
+                .unwrap();
+        }
     }
 
     /// What the process of a host has said.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use berth_sdk::{Endpoint, EngineClient};
 use berth_wire::docker::ContainerInspect;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -10,7 +11,7 @@ use crate::args::Global;
 use crate::docker::containers;
 
 /// Longest wait for an engine: what the store says is told without it.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A container as its engine sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -22,12 +23,15 @@ pub(super) struct ContainerFact {
     pub(super) reason: Option<String>,
 }
 
-/// None when no engine answers, or it has no such container.
-pub(super) async fn ask(global: &Global, name: &str) -> Option<ContainerFact> {
+/// None when no engine answers, or it has no such container. One that the cluster has placed may be on any host.
+pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Option<ContainerFact> {
     if name.is_empty() || name.contains('/') {
         return None;
     }
-    let client = containers::client(global).ok()?;
+    let mut client = containers::client(global).ok()?;
+    if is_placed && let Endpoint::Unix(socket) = client.endpoint() {
+        client = EngineClient::unix(&socket.with_file_name(berth_wire::cluster::SOCKET));
+    }
     let answer = timeout(PATIENCE, client.inspect(name)).await.ok()?;
     Some(fact(&answer.ok()?))
 }

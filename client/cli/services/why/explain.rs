@@ -254,7 +254,7 @@ impl Verdict {
 }
 
 /// Users write names and reasons: one line stays one line, and nothing steers a terminal.
-fn line(text: &str) -> String {
+pub(super) fn line(text: &str) -> String {
     let shown = text.chars().flat_map(|letter| {
         let escaped = letter.is_control().then(|| letter.escape_default());
         let plain = escaped.is_none().then_some(letter);

@@ -1,6 +1,6 @@
 //! Carries writes out by transactions, all that concern a container in one, and keeps the lease that the keys hang on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
@@ -18,6 +18,9 @@ use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 
 /// Writes of one transaction. The store takes 100 conditions and writes; each of these may need one more in a list of changes.
 const MOST_WRITES: usize = 48;
+
+/// The same in a cluster, where each may need a condition too.
+const MOST_FENCED_WRITES: usize = 32;
 
 /// Bytes of the keys and values in one transaction, but for one with a single write. The store takes 1.5 MB with all quotes
 /// escaped.
@@ -44,9 +47,9 @@ pub(super) fn is_conflict(error: &SdkError) -> bool {
 }
 
 /// Batches as transactions can hold them: as many as fit together, and a long one in pieces.
-fn groups(batches: Vec<Batch>) -> Vec<Vec<Batch>> {
+fn groups(batches: Vec<Batch>, most_writes: usize) -> Vec<Vec<Batch>> {
     let mut groups: Vec<Vec<Batch>> = Vec::new();
-    let (mut writes, mut bytes) = (MOST_WRITES, 0);
+    let (mut writes, mut bytes) = (most_writes, 0);
     for Batch {
         container,
         writes: mut rest,
@@ -58,13 +61,13 @@ fn groups(batches: Vec<Batch>) -> Vec<Vec<Batch>> {
                 Some(*sum)
             });
             let fitting = sizes
-                .take(MOST_WRITES)
+                .take(most_writes)
                 .take_while(|sum| *sum <= MOST_BYTES)
                 .count();
             let tail = rest.split_off(fitting.clamp(1, rest.len()));
             let piece = std::mem::replace(&mut rest, tail);
             let length = piece.iter().map(size).sum::<usize>();
-            if writes + piece.len() > MOST_WRITES || bytes + length > MOST_BYTES {
+            if writes + piece.len() > most_writes || bytes + length > MOST_BYTES {
                 groups.push(Vec::new());
                 (writes, bytes) = (0, 0);
             }
@@ -124,9 +127,13 @@ impl Announcer {
                 prev_value: there,
                 ..SetWrite::default()
             };
+            let note = self
+                .fencing
+                .as_ref()
+                .map(|fencing| fencing.note(write.key.clone()));
             let transaction = Transaction {
                 conditions: Vec::new(),
-                writes: vec![WireWrite::Set(write)],
+                writes: [WireWrite::Set(write)].into_iter().chain(note).collect(),
             };
             match self.store.transaction(&transaction).await {
                 Ok(_) => return Ok(true),
@@ -182,7 +189,12 @@ impl Announcer {
 
     /// Carries all batches out, as many as fit in one transaction. One that is refused leaves behind what there is to know.
     pub(super) async fn transact(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
-        for group in groups(batches) {
+        let most = if self.fencing.is_some() {
+            MOST_FENCED_WRITES
+        } else {
+            MOST_WRITES
+        };
+        for group in groups(batches, most) {
             let Some(error) = self.commit(&group).await? else {
                 continue;
             };
@@ -212,12 +224,13 @@ impl Announcer {
         let news = changes(&self.prefix, &writes, &now());
         let news: Vec<(String, String)> = self.lists(news).await?;
         let lease = self.registered.lease.key();
+        let held = Condition {
+            key: lease.clone(),
+            prev_value: Some(self.registered.lease.value.clone()),
+            ..Condition::default()
+        };
         let transaction = Transaction {
-            conditions: vec![Condition {
-                key: lease.clone(),
-                prev_value: Some(self.registered.lease.value.clone()),
-                ..Condition::default()
-            }],
+            conditions: [held].into_iter().chain(self.fences(&writes)).collect(),
             writes: writes
                 .iter()
                 .map(|write| self.wire(write, &lease))
@@ -256,6 +269,19 @@ impl Announcer {
                 Err(StoreUnavailable(error))
             }
         }
+    }
+
+    /// What has to hold for the containers whose keys are made or changed. Any host may remove its own.
+    fn fences(&self, writes: &[&Write]) -> Vec<Condition> {
+        let Some(fencing) = &self.fencing else {
+            return Vec::new();
+        };
+        let made = writes.iter().filter(|write| write.to.is_some());
+        let containers: BTreeSet<&str> = made.filter_map(|write| write.container.as_deref()).collect();
+        containers
+            .into_iter()
+            .filter_map(|id| fencing.condition(id))
+            .collect()
     }
 
     fn wire(&self, write: &Write, lease: &str) -> WireWrite {
@@ -332,6 +358,10 @@ impl Announcer {
         };
         if names(&self.registered.lease.key()) {
             self.way = Way::Unknown;
+            return Ok(());
+        }
+        if cause.starts_with(berth_wire::cluster::DIRECTORY) {
+            // Another host has the container. This one hears of that in a moment, and tries until then.
             return Ok(());
         }
         let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();

@@ -1,7 +1,8 @@
 //! Hosts that belong together, at the socket of one of them.
 
-use berth_wire::cluster::{HostRow, JoinRequest};
+use berth_wire::cluster::{HostRow, JoinRequest, MoveRow, PlacementRow, SettingsChange, Strategy};
 use http::Method;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{API, EngineClient, escape, refuse, to_json};
@@ -48,12 +49,55 @@ impl EngineClient {
     /// # Errors
     /// As every request; the text says what speaks against it.
     pub async fn join(&self, request: &JoinRequest) -> Result<(), SdkError> {
-        let call = Call::new(Method::POST, format!("{API}/swarm/join"));
-        let answer = self
-            .transport
-            .send(call.body("application/json", to_json(request)?))
-            .await?;
+        self.tell("/swarm/join", request).await
+    }
+
+    async fn tell(&self, path: &str, document: &impl Serialize) -> Result<(), SdkError> {
+        let call =
+            Call::new(Method::POST, format!("{API}{path}")).body("application/json", to_json(document)?);
+        let answer = self.transport.send(call).await?;
         refuse(&self.transport, &answer)
+    }
+
+    /// Changes the labels or the availability of a host.
+    ///
+    /// # Errors
+    /// As every request; 404 for an unknown host.
+    pub async fn change_host(&self, host: &str, change: &SettingsChange) -> Result<(), SdkError> {
+        self.tell(&format!("/berth/hosts/{}", escape(host)), change).await
+    }
+
+    /// Says which of several hosts that fit gets a container from now on.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn set_strategy(&self, strategy: Strategy) -> Result<(), SdkError> {
+        self.tell("/berth/strategy", &strategy).await
+    }
+
+    /// Where the cluster has put its containers, and why; with a name or an id that one only, or the last refusal of that name.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn placements(&self, name: Option<&str>) -> Result<Vec<PlacementRow>, SdkError> {
+        let name = name.map(|name| format!("/{}", escape(name))).unwrap_or_default();
+        self.get(&format!("/berth/placements{name}"), &Query::new()).await
+    }
+
+    /// The moves that would make the hosts more even.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn moves(&self) -> Result<Vec<MoveRow>, SdkError> {
+        self.get("/berth/moves", &Query::new()).await
+    }
+
+    /// Asks for a move; [`Self::placements`] tells when it is done.
+    ///
+    /// # Errors
+    /// As every request; 404 for an unknown container or host.
+    pub async fn order_move(&self, wanted: &MoveRow) -> Result<(), SdkError> {
+        self.tell("/berth/moves", wanted).await
     }
 
     /// Has the host leave its cluster.

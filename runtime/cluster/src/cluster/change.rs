@@ -12,16 +12,16 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::place::{first_address, place, with_port};
-use super::{Cluster, listen, random_word};
+use super::{Active, Cluster, listen, random_word};
 use crate::agent::{now, write_host};
 use crate::authority::{create, new_key};
 use crate::join::{Admission, Applicant, PORT, address_towards, apply, describe, say};
 use crate::own_host::{AUTHORITY, AUTHORITY_KEY, FORMAT, IDENTITY, OwnHost};
 use crate::refusal::Refusal;
 use crate::roles::StoreRole;
-use crate::state::key;
 use crate::token::{MOST_ADDRESSES, Token};
 use crate::ways::fingerprint;
+use berth_scheduler::keys::of as key;
 
 /// The port of members for each other.
 const PEER_PORT: u16 = 2380;
@@ -50,7 +50,7 @@ impl Cluster {
         if self.active().is_some() {
             return Err(is_in_one());
         }
-        let place = place(listen_addr, advertise_addr, None).await?;
+        let place = place(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
         let id = random_word()?;
         let own = OwnHost {
             format: FORMAT,
@@ -87,7 +87,7 @@ impl Cluster {
         self.begin(own.clone(), listener).await?;
         self.announce_host().await?;
         self.is_seen(own).await;
-        self.half.advertise(Some(own.address.clone())).await
+        self.half.advertise(self.advertised()).await
     }
 
     /// Waits until this host sees itself among the hosts: who asks it next finds it there.
@@ -206,7 +206,13 @@ impl Cluster {
         }
         let kept = self.own_keys(request).await?;
         let other = first_address(&token.addresses).await;
-        let place = place(&request.listen_addr, &request.advertise_addr, other).await?;
+        let place = place(
+            &request.listen_addr,
+            &request.advertise_addr,
+            other,
+            &self.settings.bridge,
+        )
+        .await?;
         let (secret, public_key) = new_key()?;
         let id = random_word()?;
         let host = describe(
@@ -263,7 +269,7 @@ impl Cluster {
         self.begin(own.clone(), listener).await?;
         self.announce_host().await?;
         self.copy_keys(kept).await?;
-        self.half.advertise(Some(own.address.clone())).await?;
+        self.half.advertise(self.advertised()).await?;
         // It is a host without a member, too; the upkeep tries again.
         if self.is_seen(own).await
             && let Some(active) = self.active()
@@ -370,7 +376,11 @@ impl Cluster {
             return Ok(());
         }
         self.fall_silent();
-        if let Err(error) = remove_documents(&active.store, &own.id).await {
+        let left = async {
+            release_containers(&active).await?;
+            remove_documents(&active.store, &own.id).await
+        };
+        if let Err(error) = left.await {
             self.begin_again(own).await;
             return Err(Refusal::unavailable(format!(
                 "the cluster's store does not answer, and would go on with this host: {}",
@@ -388,9 +398,29 @@ impl Cluster {
     }
 }
 
+/// The containers that the cluster has placed on a host become its own: else they would run on, and be started elsewhere too.
+async fn release_containers(active: &Active) -> Result<(), SdkError> {
+    let view = std::sync::Arc::clone(&active.view.borrow());
+    let own = view
+        .containers
+        .iter()
+        .filter(|(id, one)| one.host() == Some(&active.id) && active.records.get(id).is_some());
+    for (id, _) in own {
+        let everything = DeleteOptions {
+            recursive: true,
+            ..DeleteOptions::default()
+        };
+        match active.store.delete(&key("containers", id), &everything).await {
+            Err(error) if !error.is_store_refusal() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
 /// Removes what the store has of a host. Without the last of it the host is none any more.
 async fn remove_documents(store: &EtcdClient, id: &str) -> Result<(), SdkError> {
-    for kind in ["leases", "status", "hosts"] {
+    for kind in ["leases", "status", "settings", "hosts"] {
         match store.delete(&key(kind, id), &DeleteOptions::default()).await {
             Err(error) if error.store_code().is_none() => return Err(error),
             // It may be gone already.

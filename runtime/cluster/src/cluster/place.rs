@@ -1,6 +1,6 @@
 //! Where a host listens, and where the others reach it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use nix::ifaddrs::getifaddrs;
@@ -46,6 +46,7 @@ pub(super) async fn place(
     listen: &str,
     advertise: &str,
     other: Option<SocketAddr>,
+    bridge: &str,
 ) -> Result<Place, Refusal> {
     let interfaces = interfaces();
     let everywhere: IpAddr = if Path::new("/proc/net/if_inet6").exists() {
@@ -86,7 +87,7 @@ pub(super) async fn place(
         });
     }
     let address = if listen.ip().is_unspecified() {
-        own_address(other, &interfaces)?
+        own_address(other, bridge)?
     } else {
         listen.ip()
     };
@@ -97,7 +98,7 @@ pub(super) async fn place(
     })
 }
 
-pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
+fn interfaces() -> Vec<(String, IpAddr)> {
     let found = getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
         let address = address
@@ -109,35 +110,34 @@ pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
     found.collect()
 }
 
-/// The address on the way to another host, or else on that to everywhere; or the only one that leads outside.
-pub(super) fn own_address(
-    other: Option<SocketAddr>,
-    interfaces: &[(String, IpAddr)],
-) -> Result<IpAddr, Refusal> {
+/// Whether an interface of this host has an address.
+pub(super) fn is_own(address: &str) -> bool {
+    address
+        .parse::<IpAddr>()
+        .is_ok_and(|address| UdpSocket::bind((address, 0)).is_ok())
+}
+
+/// The address on the way to another host. Without one that on the way to everywhere, or the first that leads to no container.
+pub(super) fn own_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, Refusal> {
+    if let Some(other) = other {
+        // Any other address would be a guess, and the other hosts would be told it.
+        return address_towards(other).map_err(|error| {
+            Refusal::unavailable(format!("this host has no route to {}: {error}", other.ip()))
+        });
+    }
+    let is_inner = |name: &str| name.starts_with(bridge) || INNER.iter().any(|inner| name.starts_with(inner));
+    let outer = interfaces().into_iter().filter(|(name, _)| !is_inner(name));
+    let outer: Vec<IpAddr> = outer.map(|(_, address)| address).collect();
     // Nothing is sent; the address belongs to nobody.
-    let anywhere = SocketAddr::from(([203, 0, 113, 1], PORT));
-    let is_outer = |address: &IpAddr| {
-        let leads = |(name, known): &&(String, IpAddr)| {
-            known == address && INNER.iter().any(|inner| name.starts_with(inner))
-        };
-        !address.is_loopback() && !interfaces.iter().any(|interface| leads(&interface))
-    };
-    if let Ok(address) = address_towards(other.unwrap_or(anywhere))
-        && (is_outer(&address) || other.is_some())
-    {
-        return Ok(address);
-    }
-    let outer = interfaces
-        .iter()
-        .map(|(_, address)| *address)
-        .filter(|address| address.is_ipv4() && is_outer(address));
-    let outer: Vec<IpAddr> = outer.collect();
-    match outer[..] {
-        [address, ..] => Ok(address),
-        [] => Err(Refusal::wrong(
+    let routed = address_towards(SocketAddr::from(([203, 0, 113, 1], PORT))).ok();
+    let found = routed
+        .filter(|address| outer.contains(address))
+        .or_else(|| outer.into_iter().find(IpAddr::is_ipv4));
+    found.ok_or_else(|| {
+        Refusal::wrong(
             "this host has no address by which others could reach it: name one with --advertise-addr",
-        )),
-    }
+        )
+    })
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_told_to_others_need_not_be_an_address_of_this_host() {
         let told = |listen, advertise| async move {
-            let place = place(listen, advertise, None).await?;
+            let place = place(listen, advertise, None, "berth0").await?;
             Ok::<_, Refusal>((place.listen.port(), place.address, place.port))
         };
         let wanted = |listen, address: &str, port| Ok((listen, address.to_owned(), port));

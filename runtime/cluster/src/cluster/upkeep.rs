@@ -14,7 +14,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::time::{sleep, timeout};
 
-use super::place::{interfaces, own_address};
+use super::place::{is_own, own_address};
 use super::{Active, Cluster};
 use crate::agent::write_host;
 use crate::authority::{RENEWED_BEFORE, new_key};
@@ -26,7 +26,7 @@ use crate::roles::StoreRole;
 use crate::ways::{Purpose, holds_for};
 
 /// How often everything is looked at without a change.
-const LOOK: Duration = Duration::from_secs(10);
+const LOOK: Duration = Duration::from_secs(3);
 /// A burst of changes is looked at once.
 const QUIET: Duration = Duration::from_millis(500);
 /// Longest wait for a new certificate.
@@ -34,16 +34,27 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
+/// What has happened to the host's address since its process has started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Address {
+    Kept,
+    /// No interface has it, and no other one leads to the hosts.
+    Lost,
+    /// It is that of the route to the other hosts, and changes with that: the first route to come back may be a detour.
+    Followed,
+}
+
 /// Sees to it until the host leaves.
 pub(super) async fn run(cluster: Weak<Cluster>, active: Arc<Active>) {
     let mut view = active.view.clone();
+    let mut address = Address::Kept;
     loop {
         drop(timeout(LOOK, view.changed()).await);
         sleep(QUIET).await;
         let Some(cluster) = cluster.upgrade() else { return };
         for done in [
             cluster.follow_members(&active),
-            cluster.follow_address(&active).await,
+            cluster.follow_address(&active, &mut address).await,
             renew(&active).await,
             tell(&active).await,
             cluster.take_role(&active).await,
@@ -75,20 +86,28 @@ impl Cluster {
 
     /// An address that nobody has chosen is that of the interface, which may get another one. A member says so to the others when it
     /// starts, also without a majority.
-    async fn follow_address(&self, active: &Active) -> Result<(), Refusal> {
+    async fn follow_address(&self, active: &Active, state: &mut Address) -> Result<(), Refusal> {
         let own = active.own();
-        let interfaces = interfaces();
-        let is_there = interfaces
-            .iter()
-            .any(|(_, address)| address.to_string() == own.address);
-        if own.is_told || is_there {
+        if own.is_told || *state != Address::Followed && is_own(&own.address) {
             return Ok(());
         }
         let Ok(_changing) = self.changing.try_lock() else {
             return Ok(());
         };
-        let other: Option<SocketAddr> = own.entrances.first().and_then(|place| place.parse().ok());
-        let address = own_address(other, &interfaces)?.to_string();
+        let other: Option<SocketAddr> = own.entrances.iter().find_map(|place| place.parse().ok());
+        let address = own_address(other, &self.settings.bridge).inspect_err(|refusal| {
+            if std::mem::replace(state, Address::Lost) != Address::Lost {
+                tracing::warn!(
+                    reason = refusal.message,
+                    "this host has lost its address, and waits for another one"
+                );
+            }
+        });
+        let address = address?.to_string();
+        *state = Address::Followed;
+        if address == own.address {
+            return Ok(());
+        }
         tracing::warn!(
             before = own.address,
             now = address,
@@ -99,7 +118,7 @@ impl Cluster {
             let role = StoreRole::Member(self.member_settings(&own, None));
             self.half.change(role).await?;
         }
-        self.half.advertise(Some(address)).await
+        self.half.advertise(self.advertised()).await
     }
 
     async fn take_role(&self, active: &Arc<Active>) -> Result<(), Refusal> {
@@ -123,8 +142,6 @@ async fn tell(active: &Active) -> Result<(), Refusal> {
         }
         return Ok(());
     };
-    let labels = known.labels.clone();
-    let document = HostDocument { labels, ..document };
     if **known == document {
         return Ok(());
     }
@@ -140,7 +157,7 @@ async fn move_to(active: &Active, document: &HostDocument) -> Result<(), Refusal
     let body = query_of(&[("value", &serde_json::to_string(document).unwrap_or_default())]);
     let target = format!(
         "/v2/keys{}?prevExist=true",
-        crate::state::key("hosts", &active.id)
+        berth_scheduler::keys::of("hosts", &active.id)
     );
     if tell_others(active, Method::PUT, &target, FORM, body)
         .await

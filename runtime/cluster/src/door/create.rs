@@ -1,158 +1,193 @@
-//! New containers and new names at the cluster's socket. A container is made on the host that was asked, or where what it needs is;
-//! a name is given once.
+//! New containers at the cluster's socket: the request goes to the store, the scheduler finds a host, and the client has its answer
+//! when that host has made the container.
 
-use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use berth_sdk::{DeleteOptions, SetOptions};
-use serde_json::Value;
-use tokio::net::UnixStream;
+use berth_scheduler::{Request, Tie, submit, withdraw};
+use berth_wire::docker::CreateRequest;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::head::Head;
-use super::{Door, pass, refuse};
+use super::request::understand;
+use super::{Door, LONGEST_ANSWER, Plan};
+use crate::cluster::random_word;
+use crate::copies::steps::remove_if_unused;
+use crate::exchange::encode;
 use crate::refusal::Refusal;
-use crate::state::key;
+use crate::schedule::Fate;
+use crate::state::View;
 
-/// Seconds that a name is kept for a container that is being made, should this host fall silent meanwhile.
-const CLAIM: u64 = 30;
-/// The store's word for a key that is there.
-const KEY_EXISTS: u16 = 105;
-
-/// Networks that every host has.
-const USUAL: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
+/// The longest request: the store takes 1.5 MB, of which quoting it needs a part.
+const LONGEST: usize = 700 << 10;
+/// Longest wait for the store.
+const WRITING: Duration = Duration::from_secs(5);
+/// Longest wait until a host has begun with the container: the scheduler may have died, and then the host that it chose.
+const PLACING: Duration = Duration::from_secs(30);
+/// Longest wait until the host has made it: it may have to fetch a large image.
+const MAKING: Duration = Duration::from_secs(3_600);
 
 impl Door {
-    pub(super) async fn create(self: &Arc<Self>, head: &mut Head, mut client: UnixStream) -> io::Result<()> {
-        let body = head.read_body(&mut client).await?;
-        let request: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let host = self.home_of(&request).await;
-        let image = request["Image"].as_str().unwrap_or_default();
-        if let Err(refusal) = self.bring_image(image, &host).await {
-            return refuse(&mut client, &refusal).await;
+    pub(super) async fn create(self: &Arc<Self>, head: &Head, body: &[u8]) -> Result<Plan, Refusal> {
+        // This host's engine refuses it in the words that clients look for: they pull an image that is missing.
+        let refused = || Ok(Plan::Of(self.host.id.clone(), head.target.clone()));
+        let Ok(body @ Value::Object(_)) = serde_json::from_slice::<Value>(body) else {
+            return refused();
+        };
+        let Ok(read) = serde_json::from_value::<CreateRequest>(body.clone()) else {
+            return refused();
+        };
+        if read.config.image.is_empty() {
+            return refused();
         }
-        self.give_name(head, client, &host, &head.target).await
-    }
-
-    pub(super) async fn rename(
-        self: &Arc<Self>,
-        head: &Head,
-        mut client: UnixStream,
-        reference: &str,
-    ) -> io::Result<()> {
-        match self.find_container(reference).await {
-            Ok((host, id)) => {
-                let target = head.with_segment(1, &id);
-                self.give_name(head, client, &host, &target).await
-            }
-            Err(refusal) => refuse(&mut client, &refusal).await,
-        }
-    }
-
-    /// Passes a request on that gives a container of a host a name. Nobody else can give it meanwhile.
-    async fn give_name(
-        self: &Arc<Self>,
-        head: &Head,
-        mut client: UnixStream,
-        host: &str,
-        target: &str,
-    ) -> io::Result<()> {
         let name = head.parameter("name").unwrap_or_default();
-        let name = name.trim_start_matches('/');
-        if let Err(refusal) = self.claim(name, host).await {
-            return refuse(&mut client, &refusal).await;
-        }
-        let passed = match self.connect(host).await {
-            Ok(engine) => pass(client, engine, &head.with_target(target), false).await,
-            Err(refusal) => refuse(&mut client, &refusal).await,
+        let mut request = understand(body, &read, name.strip_prefix('/').unwrap_or(&name))?;
+        let Some((image, source)) = self.pin_image(&read.config.image).await? else {
+            return refused();
         };
-        if !name.is_empty() {
-            self.release(name).await;
+        self.check_name(&request.name, None).await?;
+        self.pin(&mut request, &read).await?;
+        request.asked.clone_from(&self.host.id);
+        request.image = image;
+        request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
+        let id = random_word()? + &random_word()?;
+        self.submit(&id, &request).await?;
+        let (host, warnings) = self.until_made(&id).await?;
+        if host != self.host.id {
+            self.remove_placeholders(&request).await;
         }
-        passed
+        Ok(Plan::Answer(
+            StatusCode::CREATED,
+            json!({ "Id": id, "Warnings": warnings }),
+        ))
     }
 
-    /// Others may have the name from now on. It goes by itself if the store does not answer.
-    async fn release(&self, name: &str) {
-        let (key, options) = (key("names", name), DeleteOptions::default());
-        drop(self.host.store.delete(&key, &options).await);
+    async fn submit(&self, id: &str, request: &Request) -> Result<(), Refusal> {
+        let size = serde_json::to_vec(request).map_or(0, |text| text.len());
+        if size > LONGEST {
+            let message = format!(
+                "the request has {size} bytes; the cluster's socket takes {LONGEST}, a host's own more"
+            );
+            return Err(Refusal::wrong(message));
+        }
+        let written = timeout(WRITING, self.host.store.transaction(&submit(id, request))).await;
+        let why = match written {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => error.chain(),
+            Err(_) => "no answer in time".to_owned(),
+        };
+        // The store may still take it, when nobody waits for the container any more.
+        let (host, id) = (Arc::clone(&self.host), id.to_owned());
+        tokio::spawn(async move {
+            if host
+                .until(MAKING, |view| view.containers.contains_key(&id).then_some(()))
+                .await
+                .is_some()
+            {
+                host.write(&withdraw(&id)).await;
+            }
+        });
+        Err(self.no_majority(&why).await)
     }
 
-    /// Keeps a name for a moment, so that two clients of two hosts cannot both have it. `home` is the host that is to have it.
-    async fn claim(self: &Arc<Self>, name: &str, home: &str) -> Result<(), Refusal> {
-        if name.is_empty() {
-            return Ok(());
+    /// The store does not answer: which of its members do not?
+    async fn no_majority(&self, why: &str) -> Refusal {
+        let mut calling = tokio::task::JoinSet::new();
+        for member in self.hosts().into_iter().filter(|host| host.is_member) {
+            let host = Arc::clone(&self.host);
+            calling.spawn(async move {
+                host.connect(&member.id)
+                    .await
+                    .is_err()
+                    .then(|| member.name.clone())
+            });
         }
-        let conflict = |id: &str| Refusal {
-            status: 409,
-            message: format!(
-                "Conflict. The container name \"/{name}\" is already in use by container \"{id}\". You have to remove (or \
-                 rename) that container to be able to reuse that name."
-            ),
+        let mut missing: Vec<String> = calling.join_all().await.into_iter().flatten().collect();
+        missing.sort();
+        let why = if missing.is_empty() {
+            why.to_owned()
+        } else {
+            format!("it needs {} back", missing.join(" or "))
         };
-        let options = SetOptions {
-            ttl: Some(CLAIM),
-            prev_exist: Some(false),
-            ..SetOptions::default()
+        Refusal::unavailable(format!(
+            "the cluster's store places no container now: {why}. Containers run on, and the host's own socket works without it"
+        ))
+    }
+
+    /// The host that has made a container, and its warnings.
+    async fn until_made(&self, id: &str) -> Result<(String, Vec<String>), Refusal> {
+        let mut was_seen = false;
+        let mut outcome = |view: &View| {
+            if let Some(refusal) = view.refusals.get(id) {
+                let (status, message) = (refusal.status, refusal.message.clone());
+                return Some(Err(Refusal { status, message }));
+            }
+            let Some(container) = view.containers.get(id) else {
+                return was_seen.then(|| {
+                    Err(Refusal::unavailable(
+                        "the container was removed while it was being made",
+                    ))
+                });
+            };
+            was_seen = true;
+            Some(Ok((
+                container.host()?.to_owned(),
+                container.facts()?.warnings.clone(),
+            )))
         };
-        match self
+        if let Some(outcome) = self.host.until(PLACING, &mut outcome).await {
+            return outcome;
+        }
+        let plan = self
             .host
-            .store
-            .set(&key("names", name), &self.host.id, &options)
-            .await
+            .view
+            .borrow()
+            .containers
+            .get(id)
+            .and_then(|one| one.plan.clone());
+        // It is refused if a host is at work.
+        let withdrawn = self.host.write_for_client(&withdraw(id)).await;
+        if withdrawn == Fate::Refused
+            && let Some(outcome) = self.host.until(MAKING, outcome).await
         {
-            Ok(_) => {}
-            Err(error) if error.store_code() == Some(KEY_EXISTS) => {
-                return Err(conflict("that is being made"));
-            }
-            // The engine refuses what is no name, and in its own words.
-            Err(error) if error.store_code().is_some() => return Ok(()),
-            Err(error) => {
-                return Err(Refusal::unavailable(format!(
-                    "the cluster's store does not answer, so that nobody knows whether the name is free: {}. The host's own socket \
-                     works without it",
-                    error.chain()
-                )));
-            }
+            return outcome;
         }
-        match self.find_container(name).await {
-            Ok((host, id)) if host != home => {
-                self.release(name).await;
-                Err(conflict(&id))
-            }
-            // The engine of that host says so itself.
-            Ok(_) | Err(_) => Ok(()),
-        }
+        let waits = plan
+            .map(|plan| format!(": it {}", plan.waits))
+            .filter(|waits| waits != ": it ");
+        Err(Refusal::unavailable(format!(
+            "no host has made the container in time{}",
+            waits.unwrap_or_default()
+        )))
     }
 
-    /// The host that has the network, or the containers, that a new one names; the one that was asked if it needs none.
-    async fn home_of(self: &Arc<Self>, request: &Value) -> String {
-        let host = &request["HostConfig"];
-        let strings = |value: &Value| -> Vec<String> {
-            let list = value.as_array().into_iter().flatten();
-            list.filter_map(Value::as_str).map(str::to_owned).collect()
-        };
-        let mode = host["NetworkMode"].as_str().unwrap_or_default();
-        let modes = [
-            mode,
-            host["PidMode"].as_str().unwrap_or_default(),
-            host["IpcMode"].as_str().unwrap_or_default(),
-        ];
-        let others = modes
-            .iter()
-            .filter_map(|mode| mode.strip_prefix("container:"))
-            .map(str::to_owned);
-        let others = others
-            .chain(strings(&host["VolumesFrom"]))
-            .chain(strings(&host["Links"]));
-        for other in others {
-            let name = other.split(':').next().unwrap_or_default();
-            if let Ok((host, _)) = self.find_container(name).await {
-                return host;
+    /// Networks and volumes that were only names here have gone to the container's host.
+    async fn remove_placeholders(&self, request: &Request) {
+        for pin in request.pins.iter().filter(|pin| pin.is_soft) {
+            match &pin.tie {
+                Tie::Network(id) => remove_if_unused(&self.host, id).await,
+                Tie::Volume(name) if request.volumes.contains_key(name) => {
+                    let path = format!("/volumes/{}", encode(name));
+                    if let Ok(Some(volume)) = self.host.look_up::<Value>(&path).await
+                        && self.is_only_a_name(name, &volume).await == Ok(true)
+                    {
+                        // The engine keeps one that a container has taken meanwhile.
+                        drop(
+                            self.host
+                                .call(
+                                    &self.host.id,
+                                    (Method::DELETE, &path),
+                                    &Value::Null,
+                                    LONGEST_ANSWER,
+                                )
+                                .await,
+                        );
+                    }
+                }
+                Tie::Volume(_) | Tie::Container(_) | Tie::Host => {}
             }
         }
-        if !USUAL.contains(&mode) && !mode.starts_with("container:") {
-            return self.find_named("networks", mode).await;
-        }
-        self.host.id.clone()
     }
 }

@@ -31,7 +31,7 @@ impl Door {
         // What the engine of this host refuses, it says itself.
         let begin = head.parameter("since").unwrap_or_else(|| "1".to_owned());
         let check = head.with_parameter("until", &begin);
-        match self.ask(&self.host.id, &check, super::LONGEST_ANSWER).await {
+        match self.host.ask(&self.host.id, &check, super::LONGEST_ANSWER).await {
             Ok(answer) if answer.status.is_client_error() => {
                 return super::answer(
                     &mut client,
@@ -85,7 +85,7 @@ impl Door {
         events: mpsc::Sender<String>,
     ) -> Result<(), Refusal> {
         let failed = |error: hyper::Error| Refusal::failed("hearing of events", &error);
-        let engine = self.connect(id).await?;
+        let engine = self.host.connect(id).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(engine)).await.map_err(failed)?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { drop(connection.await) });

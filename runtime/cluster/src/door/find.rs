@@ -1,76 +1,134 @@
 //! Which host has what a request names.
 
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
-use berth_wire::cluster::HostDocument;
 use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
 
-use super::head::encode;
 use super::{Door, LONGEST_ANSWER};
+use crate::exchange::encode;
 use crate::refusal::Refusal;
+use crate::state::View;
 
 /// Processes whose host is remembered; beyond it all are forgotten, and looked for anew.
 const MOST_EXECS: usize = 10_000;
 /// As many digits of an id are no accident of a name.
 const PREFIX: usize = 12;
+/// Longest wait for a container that is on its way to another host.
+const ARRIVAL: Duration = Duration::from_secs(5);
 
 /// Whether a container is the one that is meant, and how surely: by its name, by its whole id, or by the beginning of that.
-fn fits(container: &ContainerSummary, host: &str, reference: &str) -> bool {
+fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, reference: &str) -> bool {
     let reference = reference.trim_start_matches('/');
-    let mut names = container.names.iter().map(|name| name.trim_start_matches('/'));
+    let mut names = names.into_iter().map(|name| name.trim_start_matches('/'));
     let of_host = reference
         .strip_suffix(host)
         .and_then(|name| name.strip_suffix('.'));
-    names.any(|name| name == reference || Some(name) == of_host)
-        || reference.len() >= PREFIX && container.id.starts_with(reference)
+    !reference.is_empty() && names.any(|name| name == reference || Some(name) == of_host)
+        || reference.len() >= PREFIX && id.starts_with(reference)
 }
 
 impl Door {
-    /// The host of a container, and its id. One of this host comes first; then what the hosts have told, and at last they are asked.
+    /// The host of a container, and its id. One of this host comes first, unless the cluster has replaced it; then the cluster's
+    /// containers, then what the hosts have told of their own, and at last the hosts are asked.
     pub(super) async fn find_container(
         self: &Arc<Self>,
         reference: &str,
     ) -> Result<(String, String), Refusal> {
         let target = format!("/containers/{}/json", encode(reference));
-        let own = self.ask(&self.host.id, &target, LONGEST_ANSWER).await?;
-        if own.status.is_success() {
-            return Ok((self.host.id.clone(), reference.to_owned()));
+        let id_of = |answer: &crate::exchange::Answer| {
+            let document = answer
+                .document::<Value>()
+                .ok()
+                .filter(|_| answer.status.is_success())?;
+            document["Id"].as_str().map(str::to_owned)
+        };
+        let own = self.host.ask(&self.host.id, &target, LONGEST_ANSWER).await?;
+        let view = Arc::clone(&self.host.view.borrow());
+        let here = id_of(&own);
+        if let Some(id) = here
+            .as_ref()
+            .filter(|id| !self.host.records.is_superseded(&view, id))
+        {
+            return Ok((self.host.id.clone(), id.clone()));
         }
-        if let Some((host, id)) = self.told(reference) {
-            return Ok((host.id.clone(), id));
+        let mut placed = view.containers.iter().filter(|(_, one)| one.facts().is_some());
+        let placed = placed.find(|(id, one)| {
+            let host = one.host().map_or("", |host| view.host_name(host));
+            here.as_ref() == Some(id) || fits(id, [one.name()], host, reference)
+        });
+        if let Some((id, _)) = placed
+            && let Some(host) = self.host_of(id).await
+        {
+            return Ok((host, id.clone()));
         }
-        for (host, answer) in self.ask_all(&target, Some(&self.host.id)).await {
-            let found = answer.ok().filter(|answer| answer.status.is_success());
-            let id =
-                found.and_then(|answer| answer.document::<Value>().ok()?["Id"].as_str().map(str::to_owned));
-            if let Some(id) = id {
+        if let Some(found) = self.told(reference, |_| true) {
+            return Ok(found);
+        }
+        for (host, answer) in self.ask_others(&target).await {
+            if let Some(id) = answer
+                .ok()
+                .as_ref()
+                .and_then(id_of)
+                .filter(|id| view.eviction(&host.id, id).is_none())
+            {
                 return Ok((host.id.clone(), id));
             }
         }
         // In the engine's own words, which clients look for.
-        let message = own.document::<Value>().unwrap_or_default();
-        Err(Refusal {
-            status: own.status.as_u16(),
-            message: message["message"]
-                .as_str()
-                .unwrap_or("No such container")
-                .to_owned(),
-        })
+        Err(own.success().err().unwrap_or_else(|| Refusal {
+            status: 404,
+            message: format!("No such container: {reference}"),
+        }))
     }
 
-    /// The container of another host that is meant, of those that are known: the oldest of several.
-    fn told(&self, reference: &str) -> Option<(Arc<HostDocument>, String)> {
+    /// The host that has one of the cluster's containers, after a short wait for one that moves.
+    async fn host_of(&self, id: &str) -> Option<String> {
+        let holder = |view: &View| Some(view.containers.get(id)?.report.as_ref()?.place.host.clone());
+        let has_arrived = |view: &View| {
+            view.containers
+                .get(id)
+                .is_none_or(|one| one.is_settled() || one.host().is_some_and(|host| !view.is_ready(host)))
+        };
+        self.host
+            .until(ARRIVAL, |view| has_arrived(view).then_some(()))
+            .await;
+        holder(&self.host.view.borrow())
+    }
+
+    /// The host and the id of the container of another host's own socket that is meant: the oldest of several.
+    pub(super) fn told(
+        &self,
+        reference: &str,
+        also: impl Fn(&ContainerSummary) -> bool,
+    ) -> Option<(String, String)> {
         let view = self.host.view.borrow();
         let others = view.hosts.values().filter(|host| host.id != self.host.id);
-        let mut found: Vec<_> = others
+        let found = others
             .filter_map(|host| Some((host, view.status.get(&host.id)?)))
             .flat_map(|(host, status)| status.containers.iter().map(move |container| (host, container)))
-            .filter(|(host, container)| fits(container, &host.name, reference))
-            .collect();
-        found.sort_by_key(|(host, container)| (container.created, host.name.clone()));
-        let (host, container) = found.first()?;
-        Some((Arc::clone(host), container.id.clone()))
+            .filter(|(host, one)| {
+                fits(
+                    &one.id,
+                    one.names.iter().map(String::as_str),
+                    &host.name,
+                    reference,
+                ) && also(one)
+            })
+            .filter(|(host, one)| {
+                !view.containers.contains_key(&one.id) && view.eviction(&host.id, &one.id).is_none()
+            });
+        let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;
+        Some((host.id.clone(), container.id.clone()))
+    }
+
+    /// The first other host that answers a question with success.
+    pub(super) async fn other_with(self: &Arc<Self>, target: &str) -> Option<String> {
+        let mut answers = self.ask_others(target).await.into_iter();
+        let found =
+            answers.find(|(_, answer)| answer.as_ref().is_ok_and(|answer| answer.status.is_success()));
+        found.map(|(host, _)| host.id.clone())
     }
 
     /// The host of a process that was added to a container.
@@ -85,18 +143,16 @@ impl Door {
             return Ok(host);
         }
         let target = format!("/exec/{}/json", encode(id));
-        let own = self.ask(&self.host.id, &target, LONGEST_ANSWER).await?;
+        let own = self.host.ask(&self.host.id, &target, LONGEST_ANSWER).await?;
         let host = if own.status.is_success() {
             Some(self.host.id.clone())
         } else {
-            let answers = self.ask_all(&target, Some(&self.host.id)).await;
-            let mut found = answers
-                .into_iter()
-                .filter(|(_, answer)| answer.as_ref().is_ok_and(|answer| answer.status.is_success()));
-            found.next().map(|(host, _)| host.id.clone())
+            self.other_with(&target).await
         };
         // This host says in its own words that there is none.
-        let host = host.unwrap_or_else(|| self.host.id.clone());
+        let Some(host) = host else {
+            return Ok(self.host.id.clone());
+        };
         let mut execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
         if execs.len() >= MOST_EXECS {
             execs.clear();
@@ -108,17 +164,13 @@ impl Door {
     /// The host that has a network or a volume of this name: this one, if it does.
     pub(super) async fn find_named(self: &Arc<Self>, kind: &str, name: &str) -> String {
         let target = format!("/{kind}/{}", encode(name));
-        let own = self.ask(&self.host.id, &target, LONGEST_ANSWER).await;
+        let own = self.host.ask(&self.host.id, &target, LONGEST_ANSWER).await;
         if own.is_ok_and(|own| own.status.is_success()) {
             return self.host.id.clone();
         }
-        let answers = self.ask_all(&target, Some(&self.host.id)).await;
-        let mut found = answers
-            .into_iter()
-            .filter(|(_, answer)| answer.as_ref().is_ok_and(|answer| answer.status.is_success()));
-        found
-            .next()
-            .map_or_else(|| self.host.id.clone(), |(host, _)| host.id.clone())
+        self.other_with(&target)
+            .await
+            .unwrap_or_else(|| self.host.id.clone())
     }
 }
 
@@ -128,11 +180,6 @@ mod tests {
 
     #[test]
     fn containers_are_meant_by_name_host_or_id() {
-        let container = ContainerSummary {
-            id: "0123456789abcdef".to_owned(),
-            names: vec!["/web".to_owned()],
-            ..ContainerSummary::default()
-        };
         for (reference, wanted) in [
             ("web", true),
             ("/web", true),
@@ -144,7 +191,11 @@ mod tests {
             ("0123", false),
             ("", false),
         ] {
-            assert_eq!(fits(&container, "b", reference), wanted, "{reference}");
+            assert_eq!(
+                fits("0123456789abcdef", ["/web"], "b", reference),
+                wanted,
+                "{reference}"
+            );
         }
     }
 }

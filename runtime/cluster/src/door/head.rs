@@ -3,9 +3,11 @@
 use std::io;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use tokio::io::AsyncReadExt as _;
+use percent_encoding::percent_decode_str;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+
+use crate::exchange::encode;
 
 /// The newest version of Docker's API that the engines speak.
 pub(crate) const API_VERSION: &str = "1.44";
@@ -119,6 +121,12 @@ impl Head {
             .collect()
     }
 
+    /// Whether a parameter says yes.
+    pub(super) fn flag(&self, name: &str) -> bool {
+        let value = self.parameter(name).unwrap_or_default().to_ascii_lowercase();
+        !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
+    }
+
     fn query(&self) -> &str {
         self.target.split_once('?').map_or("", |(_, query)| query)
     }
@@ -165,26 +173,57 @@ impl Head {
         }
     }
 
-    /// Reads the whole body, which stays where it is.
+    /// Reads the whole body, which also stays where it is.
     pub(super) async fn read_body(&mut self, client: &mut UnixStream) -> io::Result<Bytes> {
+        if self.header("expect").is_some() {
+            self.headers
+                .retain(|(name, _)| !name.eq_ignore_ascii_case("expect"));
+            client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
+        }
         let length = self
             .header("content-length")
             .and_then(|value| str::from_utf8(value).ok());
         let length: usize = length.and_then(|length| length.trim().parse().ok()).unwrap_or(0);
-        if length > LONGEST_BODY {
-            return Err(malformed("the body of the request is too long"));
-        }
-        while self.rest.len() < length {
+        let is_chunked = self.header("transfer-encoding").is_some();
+        loop {
+            let body = if is_chunked {
+                unchunk(&self.rest)?
+            } else {
+                self.rest.get(..length).map(<[u8]>::to_vec)
+            };
+            if let Some(body) = body {
+                return Ok(body.into());
+            }
+            if length.max(self.rest.len()) > LONGEST_BODY {
+                return Err(malformed("the body of the request is too long"));
+            }
+            self.rest.reserve(self.rest.len());
             if client.read_buf(&mut self.rest).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(Bytes::copy_from_slice(&self.rest[..length]))
     }
 }
 
-pub(super) fn encode(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+/// A body that comes in chunks; none while its last one is missing.
+fn unchunk(mut bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let mut body = Vec::new();
+    loop {
+        let size =
+            httparse::parse_chunk_size(bytes).map_err(|_| malformed("a chunk of the body has no size"))?;
+        let httparse::Status::Complete((begin, size)) = size else {
+            return Ok(None);
+        };
+        let end = begin.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
+        let Some(rest) = bytes.get(end.saturating_add(2)..) else {
+            return Ok(None);
+        };
+        if size == 0 {
+            return Ok(Some(body));
+        }
+        body.extend_from_slice(&bytes[begin..end]);
+        bytes = rest;
+    }
 }
 
 #[cfg(test)]
@@ -208,6 +247,14 @@ mod tests {
             String::from_utf8_lossy(&head.with_target(&target)),
             "POST /v1.41/containers/0123/stop?t=5 HTTP/1.1\r\nHost: docker\r\nX: y\r\nConnection: close\r\n\r\nbody"
         );
+    }
+
+    #[test]
+    fn a_body_may_come_in_chunks() {
+        let whole = b"2\r\n{\"\r\n3\r\na\"}\r\n0\r\n\r\n";
+        assert_eq!(unchunk(whole).expect("chunks").as_deref(), Some(&b"{\"a\"}"[..]));
+        assert!((0..whole.len()).all(|end| unchunk(&whole[..end]).expect("a beginning").is_none()));
+        assert!(unchunk(b"x\r\n").is_err());
     }
 
     #[test]

@@ -5,20 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_wire::cluster::HostDocument;
-use bytes::Bytes;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::head::{Head, encode};
+use super::head::Head;
 use super::merge::{self, Rows};
-use super::{Door, Plan};
+use super::{Answers, Door, Plan};
 use crate::exchange::Answer;
 use crate::refusal::Refusal;
+use crate::state::View;
 
 /// Longest wait for what one host has to say of one container.
 const INSPECTION: Duration = Duration::from_secs(10);
-
-type Answers = Vec<(Arc<HostDocument>, Result<Answer, Refusal>)>;
 
 /// The filters of a list, in either of the two forms that clients use.
 fn filters(head: &Head) -> BTreeMap<String, Vec<String>> {
@@ -51,6 +49,17 @@ fn rows(answer: &Answer) -> Vec<Value> {
     answer.document().unwrap_or_default()
 }
 
+/// The cluster has removed a host's copy of a container, or another host has taken over.
+fn is_replaced(view: &View, host: &str, id: &str) -> bool {
+    match view.containers.get(id) {
+        Some(container) => container
+            .report
+            .as_ref()
+            .is_some_and(|report| report.place.host != host),
+        None => view.eviction(host, id).is_some(),
+    }
+}
+
 impl Door {
     pub(super) async fn containers(self: &Arc<Self>, head: &Head) -> Result<Plan, Refusal> {
         let mut filters = filters(head);
@@ -62,22 +71,21 @@ impl Door {
             let others = json!(filters).to_string();
             head.with_parameter("filters", if filters.is_empty() { "" } else { &others })
         };
-        let mut answers = self.ask_all(&target, None).await;
+        let mut answers = self.ask_all(&target).await;
         if let Some(refusal) = refused(&answers) {
             return Ok(refusal);
         }
         answers.retain(|(host, _)| {
             nodes.is_empty() || nodes.iter().any(|node| *node == host.name || *node == host.id)
         });
-        let all = head
-            .parameter("all")
-            .is_some_and(|all| !matches!(all.as_str(), "0" | "false" | ""));
-        let lists = answers.iter().map(|(host, answer)| Rows {
-            host,
-            rows: match answer {
+        let view = Arc::clone(&self.host.view.borrow());
+        let lists = answers.iter().map(|(host, answer)| {
+            let mut rows = match answer {
                 Ok(answer) => rows(answer),
-                Err(_) => self.last_known(host, all, &filters),
-            },
+                Err(_) => self.last_known(host, head.flag("all"), &filters),
+            };
+            rows.retain(|row| !is_replaced(&view, &host.id, row["Id"].as_str().unwrap_or_default()));
+            Rows { host, rows }
         });
         let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
         let limit = limit.filter(|limit: &usize| *limit > 0);
@@ -91,13 +99,19 @@ impl Door {
         all: bool,
         filters: &BTreeMap<String, Vec<String>>,
     ) -> Vec<Value> {
-        let status = self.host.view.borrow().status.get(&host.id).cloned();
-        let silence = self.silence(host);
+        let view = Arc::clone(&self.host.view.borrow());
+        let status = view.status.get(&host.id);
+        let silence = self.host.silence(host);
         let containers = status.iter().flat_map(|status| &status.containers);
         let rows = containers.filter_map(|container| serde_json::to_value(container).ok());
         let mut rows: Vec<Value> = rows.filter(|row| merge::fits(row, all, filters)).collect();
         for row in &mut rows {
-            row["Status"] = json!(format!("Unknown ({silence})"));
+            let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
+            let plan = container
+                .and_then(|one| one.plan.as_ref())
+                .filter(|plan| !plan.waits.is_empty());
+            let waits = plan.map(|plan| format!("; {}", plan.waits)).unwrap_or_default();
+            row["Status"] = json!(format!("Unknown ({silence}{waits})"));
             row["State"] = json!("unknown");
         }
         rows
@@ -107,14 +121,15 @@ impl Door {
     pub(super) async fn inspect(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Plan, Refusal> {
         let (id, container) = self.find_container(reference).await?;
         let answer = self
+            .host
             .ask(&id, &head.with_segment(1, &container), INSPECTION)
             .await?;
         let mut document: Value = answer.document().unwrap_or_default();
-        let host = self.host.view.borrow().hosts.get(&id).cloned();
-        if let Some(host) = host.filter(|_| answer.status.is_success()) {
+        let view = Arc::clone(&self.host.view.borrow());
+        if let Some(host) = view.hosts.get(&id).filter(|_| answer.status.is_success()) {
             document["Node"] = json!({
                 "ID": host.id, "IP": host.address, "Addr": crate::state::place(&host.address, host.port),
-                "Name": host.name, "Cpus": host.cpus, "Memory": host.memory, "Labels": host.labels,
+                "Name": host.name, "Cpus": host.cpus, "Memory": host.memory, "Labels": view.labels(host),
             });
         }
         Ok(Plan::Answer(answer.status, document))
@@ -122,14 +137,14 @@ impl Door {
 
     /// Sums of all hosts.
     pub(super) async fn info(self: &Arc<Self>, head: &Head) -> Result<Plan, Refusal> {
-        let answers = self.ask_all(&head.target, None).await;
+        let answers = self.ask_all(&head.target).await;
         if let Some(refusal) = refused(&answers) {
             return Ok(refusal);
         }
         let read: Vec<(&HostDocument, Result<Value, String>)> = answers
             .iter()
             .map(|(host, answer)| {
-                let info = answer.as_ref().map_err(|_| self.silence(host));
+                let info = answer.as_ref().map_err(|_| self.host.silence(host));
                 (
                     &**host,
                     info.map(|info| info.document::<Value>().unwrap_or_default()),
@@ -158,7 +173,7 @@ impl Door {
             .iter()
             .map(|(host, info)| (*host, info.as_ref().map_err(Clone::clone)))
             .collect();
-        sum["SystemStatus"] = merge::status(&hosts);
+        sum["SystemStatus"] = merge::status(&self.host.view.borrow(), &hosts);
         Plan::json(&sum)
     }
 
@@ -168,7 +183,7 @@ impl Door {
         by: &str,
         list: impl Fn(&Answer) -> Vec<Value>,
     ) -> Result<Vec<Value>, Plan> {
-        let answers = self.ask_all(&head.target, None).await;
+        let answers = self.ask_all(&head.target).await;
         if let Some(refusal) = refused(&answers) {
             return Err(refusal);
         }
@@ -216,7 +231,7 @@ impl Door {
 
     /// What the images, containers and volumes of all hosts take: each host has its own copy.
     pub(super) async fn disk_use(self: &Arc<Self>, head: &Head) -> Result<Plan, Refusal> {
-        let answers = self.ask_all(&head.target, None).await;
+        let answers = self.ask_all(&head.target).await;
         if let Some(refusal) = refused(&answers) {
             return Ok(refusal);
         }
@@ -241,32 +256,5 @@ impl Door {
         let others = json!(filters).to_string();
         let others = if filters.is_empty() { "" } else { &others };
         Ok(Plan::Of(host.id.clone(), head.with_parameter("filters", others)))
-    }
-
-    /// A container is connected with a network of its own host.
-    pub(super) async fn of_network_change(
-        self: &Arc<Self>,
-        head: &Head,
-        body: &Bytes,
-    ) -> Result<Plan, Refusal> {
-        let request: Value = serde_json::from_slice(body).unwrap_or_default();
-        let Some(reference) = request["Container"].as_str() else {
-            return Ok(Plan::Of(self.host.id.clone(), head.target.clone()));
-        };
-        let (host, id) = self.find_container(reference).await?;
-        if id != reference && host != self.host.id {
-            // The other engine does not know the container by a name that only the cluster has.
-            let known = self
-                .ask(
-                    &host,
-                    &format!("/containers/{}/json", encode(reference)),
-                    INSPECTION,
-                )
-                .await;
-            if !known.is_ok_and(|known| known.status == StatusCode::OK) {
-                return Err(Refusal::wrong(format!("name the container by its id here: {id}")));
-            }
-        }
-        Ok(Plan::Of(host, head.target.clone()))
     }
 }

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use berth_wire::cluster::HostDocument;
 use serde_json::{Value, json};
 
+use crate::state::View;
+
 /// What a host has answered, or was last known to have.
 pub(super) struct Rows<'a> {
     pub(super) host: &'a HostDocument,
@@ -44,6 +46,7 @@ pub(super) fn containers(mut lists: Vec<Rows<'_>>, limit: Option<usize>) -> Vec<
     for Rows { host, rows } in lists {
         all.extend(rows.into_iter().map(|mut row| {
             lead_ports(&mut row, &host.address);
+            name_host(&mut row, &host.name);
             row
         }));
     }
@@ -58,6 +61,19 @@ fn names_of(row: &Value) -> impl Iterator<Item = &str> {
         .into_iter()
         .flatten()
         .filter_map(Value::as_str)
+}
+
+/// Says where a container is: for people in its status, before what that has in brackets at its end; for programs by a label.
+fn name_host(row: &mut Value, host: &str) {
+    row["Labels"]["berth.host"] = json!(host);
+    let status = row["Status"].as_str().unwrap_or_default();
+    if row["State"] != "unknown" {
+        let at = status
+            .rfind(" (")
+            .filter(|_| status.ends_with(')'))
+            .unwrap_or(status.len());
+        row["Status"] = json!(format!("{} on {host}{}", &status[..at], &status[at..]));
+    }
 }
 
 /// A port of every address of a host is reached at the address of that host from elsewhere.
@@ -144,8 +160,12 @@ fn added(before: Value, value: Value) -> Value {
 }
 
 /// What classic Swarm said about its hosts in `docker info`, which shows it.
-pub(super) fn status(hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
-    let mut lines = vec![json!(["Nodes", hosts.len().to_string()])];
+pub(super) fn status(view: &View, hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
+    let reserved = berth_scheduler::reserved_by_host(view);
+    let mut lines = vec![
+        json!(["Strategy", view.strategy.as_str()]),
+        json!(["Nodes", hosts.len().to_string()]),
+    ];
     for (host, info) in hosts {
         lines.push(json!([
             format!(" {}", host.name),
@@ -176,8 +196,25 @@ pub(super) fn status(hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value
                 add("Error", reason.clone());
             }
         }
-        let labels: Vec<String> = host
-            .labels
+        let (memory, nano_cpus) = reserved.get(host.id.as_str()).copied().unwrap_or_default();
+        let hundredths = nano_cpus / 10_000_000;
+        add(
+            "Reserved CPUs",
+            format!("{}.{:02} / {}", hundredths / 100, hundredths % 100, host.cpus),
+        );
+        add(
+            "Reserved Memory",
+            format!("{} MiB / {} MiB", memory >> 20, host.memory >> 20),
+        );
+        add(
+            "Availability",
+            json!(view.availability(&host.id))
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+        );
+        let labels: Vec<String> = view
+            .labels(host)
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
@@ -267,9 +304,25 @@ mod tests {
     }
 
     #[test]
+    fn the_status_names_the_host() {
+        for (status, wanted) in [
+            ("Up 3 seconds (healthy)", "Up 3 seconds on b (healthy)"),
+            ("Exited (0) 1 second ago", "Exited (0) 1 second ago on b"),
+        ] {
+            let mut row = json!({ "Status": status, "Labels": null });
+            name_host(&mut row, "b");
+            assert_eq!(row, json!({ "Status": wanted, "Labels": { "berth.host": "b" } }));
+        }
+    }
+
+    #[test]
     fn a_silent_host_is_named() {
         let (a, info) = (host("a"), json!({ "Containers": 2, "ServerVersion": "1" }));
-        let lines = status(&[(&a, Ok(&info)), (&a, Err("silent".to_owned()))]).to_string();
+        let lines = status(
+            &View::default(),
+            &[(&a, Ok(&info)), (&a, Err("silent".to_owned()))],
+        )
+        .to_string();
         assert!(
             lines.contains(r#"["Nodes","2"]"#) && lines.contains(r#"["  └ Error","silent"]"#),
             "{lines}"

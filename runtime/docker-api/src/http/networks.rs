@@ -29,7 +29,7 @@ pub(crate) async fn answer(
 ) -> ApiResult {
     match (method, rest) {
         ("GET", []) => list(api, params).await,
-        ("POST", ["create"]) => create(api, request).await,
+        ("POST", ["create"]) => create(api, params, request).await,
         ("POST", ["prune"]) => prune(api, params).await,
         // `docker inspect X` asks for every kind of thing; a miss must be 404.
         ("GET", [name]) => inspect(api, name).await,
@@ -40,10 +40,11 @@ pub(crate) async fn answer(
     }
 }
 
-async fn create(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
+async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
+    let id = super::create::given_id(params)?;
     let request: NetworkCreate = body::json(request).await?;
     let created = NetworkCreated {
-        id: api.engine.networks().create(request).await?,
+        id: api.engine.networks().create_as(id, request).await?,
         warning: String::new(),
     };
     json(StatusCode::CREATED, &created)

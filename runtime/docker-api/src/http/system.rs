@@ -166,6 +166,18 @@ fn everything_works() -> SystemInfo {
     }
 }
 
+/// What `docker info` says of this host, under the names by which classic Swarm's constraints ask for it.
+pub async fn host_facts() -> BTreeMap<String, String> {
+    let facts = [
+        ("architecture", architecture().to_owned()),
+        ("kernelversion", kernel()),
+        ("operatingsystem", operating_system().await),
+        ("ostype", "linux".to_owned()),
+        ("storagedriver", documents::DRIVER.to_owned()),
+    ];
+    facts.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
 fn kernel() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }

@@ -10,6 +10,7 @@ use berth_registry::RegistryOptions;
 use crate::model::address_pool::AddressPool;
 use crate::model::error::EngineError;
 use crate::model::services::Services;
+use crate::model::start_gate::StartGate;
 use crate::model::subnet::Subnet;
 
 /// Settings of an engine. Names of bridge, table and cgroup parent keep two engines on one host apart.
@@ -44,6 +45,8 @@ pub struct EngineConfig {
     /// Who answers containers for further names. Without, those of the engine's own network ask the host's name servers
     /// themselves.
     pub names: Option<Arc<dyn ServiceNames>>,
+    /// What containers wait for that start with the engine.
+    pub gate: Option<Arc<dyn StartGate>>,
 }
 
 impl EngineConfig {

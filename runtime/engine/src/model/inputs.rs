@@ -100,8 +100,19 @@ pub(crate) struct CreateSpec {
     pub(crate) request: CreateRequest,
     /// None: choose one.
     pub(crate) name: Option<String>,
+    /// None: a random one.
+    pub(crate) id: Option<String>,
     pub(crate) image_id: String,
     pub(crate) image: ImageConfig,
+}
+
+/// What a container has been given before it comes to this engine, so that it is the same on every host of a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Identity {
+    /// Its id, 64 hexadecimal digits.
+    pub id: Option<String>,
+    /// The id of its image, whatever the image's name means here.
+    pub image: Option<String>,
 }
 
 /// A made container.

@@ -1,12 +1,14 @@
 //! Containers that start with the engine, in the order that compose projects ask for.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use crate::model::boot_order::Needs;
 use crate::model::inputs::Change;
+use crate::model::start_gate::StartGate;
 use crate::service::handle::Handle;
 
 /// Longest wait for others: a service that does not become healthy must not keep the rest down, so they start then.
@@ -15,8 +17,9 @@ const LONGEST_WAIT: Duration = Duration::from_secs(300);
 /// How often it is looked at whether they are ready.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Starts them; those that need others wait for these, and not for the rest.
-pub(crate) async fn start_all(handle: Handle, ids: Vec<String>) {
+/// Starts them; those that need others, or that the gate holds, wait for that and not for the rest.
+pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn StartGate>>) {
+    let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
     let needs: BTreeMap<&str, Needs> = all
         .iter()
@@ -28,17 +31,23 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>) {
         })
         .collect();
     let due: BTreeSet<String> = ids.iter().cloned().collect();
-    let (free, waiting): (Vec<&String>, Vec<&String>) = ids
+    let (free, waiting): (Vec<_>, Vec<_>) = ids
         .iter()
-        .partition(|id| needs.get(id.as_str()).is_none_or(Needs::is_empty));
+        .map(|id| (id, gate.and_then(|gate| gate.hold(id))))
+        .partition(|(id, verdict)| verdict.is_none() && needs.get(id.as_str()).is_none_or(Needs::is_empty));
     let free = async {
-        for id in free {
-            start(&handle, id).await;
+        for (id, _) in free {
+            start(&handle, id, gate).await;
         }
     };
-    let waiting = waiting.into_iter().map(|id| {
+    let waiting = waiting.into_iter().map(|(id, verdict)| {
         let (handle, due, needs) = (&handle, &due, needs.get(id.as_str()));
         async move {
+            if let Some(verdict) = verdict
+                && !verdict.await
+            {
+                return gate.into_iter().for_each(|gate| gate.passed(id));
+            }
             if let Some(needs) = needs {
                 let met = tokio::time::timeout(LONGEST_WAIT, meet(handle, needs, due)).await;
                 if met.is_err() {
@@ -48,15 +57,18 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>) {
                     );
                 }
             }
-            start(handle, id).await;
+            start(handle, id, gate).await;
         }
     });
     tokio::join!(free, join_all(waiting));
 }
 
-async fn start(handle: &Handle, id: &str) {
+async fn start(handle: &Handle, id: &str, gate: Option<&dyn StartGate>) {
     if let Err(error) = handle.change(id, Change::StartByPolicy).await {
         tracing::warn!(container = id, %error, "container was not started with the engine");
+    }
+    if let Some(gate) = gate {
+        gate.passed(id);
     }
 }
 

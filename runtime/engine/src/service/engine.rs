@@ -101,7 +101,7 @@ impl Engine {
             .map_err(EngineError::Thread)?;
         prepared.actions.sweep_volumes();
         tokio::spawn(remove_all(handle.clone(), prepared.to_remove));
-        tokio::spawn(boot::start_all(handle.clone(), prepared.due));
+        tokio::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));
         let handle = EngineHandle::new(
             handle,
             prepared.actions,

@@ -13,6 +13,8 @@ use crate::model::network_failure::NetworkFailure;
 #[derive(Debug)]
 pub(crate) struct NetworkSpec {
     pub(crate) request: NetworkCreate,
+    /// None: a random one.
+    pub(crate) id: Option<String>,
     /// Subnets of the host's interfaces and routes.
     pub(crate) used: Vec<(Ipv4Addr, u8)>,
     /// The kernel has IPv6.

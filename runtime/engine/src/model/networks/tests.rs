@@ -17,6 +17,7 @@ fn make(networks: &mut Networks, request: &str) -> String {
     let id = format!("000{}{}", &digits[number..=number], digits.repeat(4));
     let id = id[..64].to_owned();
     let spec = NetworkSpec {
+        id: None,
         request: serde_json::from_str(request).expect("a request"),
         used: vec![(Ipv4Addr::new(192, 0, 2, 2), 24)],
         has_ipv6: true,

@@ -21,7 +21,7 @@ use crate::model::build::STEP_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
-use crate::model::inputs::{Change, CreateSpec, Created, Found};
+use crate::model::inputs::{Change, CreateSpec, Created, Found, Identity};
 use crate::model::lifecycle::Outcome;
 use crate::model::processes::View;
 
@@ -65,6 +65,19 @@ impl Containers<'_> {
     /// # Errors
     /// When its image is missing, or what is asked for cannot be.
     pub async fn create(self, name: Option<String>, request: CreateRequest) -> Result<Created, Failure> {
+        self.create_as(Identity::default(), name, request).await
+    }
+
+    /// The same for a container that has its id already.
+    ///
+    /// # Errors
+    /// Also when another one has that id.
+    pub async fn create_as(
+        self,
+        identity: Identity,
+        name: Option<String>,
+        request: CreateRequest,
+    ) -> Result<Created, Failure> {
         check_sources(&request).await?;
         // A link may be to a service that runs elsewhere.
         if has_links(&request) {
@@ -72,13 +85,15 @@ impl Containers<'_> {
         }
         let _under_way = self.0.actions.shared.starts.begin();
         let _gate = self.0.gate.read().await;
-        let image = self.0.actions.image(&request.config.image).await?;
+        let image = identity.image.as_ref().unwrap_or(&request.config.image);
+        let image = self.0.actions.image(image).await?;
         let asked = &request.config.working_dir;
         let begins_elsewhere = !["", "/", &image.config.working_dir].contains(&asked.as_str())
             && !request.config.labels.contains_key(STEP_LABEL);
         let wish = CreateSpec {
             request,
             name,
+            id: identity.id,
             image_id: image.id,
             image: image.config,
         };

@@ -35,11 +35,20 @@ impl Networks<'_> {
     /// # Errors
     /// When its name or its addresses are somebody else's, or what is asked for cannot be.
     pub async fn create(self, request: NetworkCreate) -> Result<String, Failure> {
+        self.create_as(None, request).await
+    }
+
+    /// The same with the id that the network has had on another host, 64 hexadecimal digits.
+    ///
+    /// # Errors
+    /// Also when another one has that id.
+    pub async fn create_as(self, id: Option<String>, request: NetworkCreate) -> Result<String, Failure> {
         let taken = self.0.actions.blocking(taken_subnets).await?;
         let taken = taken.map_err(ExecError::from)?;
         let used = taken.iter().map(|subnet| (subnet.address, subnet.prefix_len));
         let wish = NetworkSpec {
             request,
+            id,
             used: used.collect(),
             has_ipv6: self.0.facts().ipv6,
         };

@@ -19,7 +19,13 @@ impl EventLoop {
             return Err(Failure::Stopping);
         }
         let random = random_bytes();
-        let id = id_from(&random);
+        let id = spec.id.take().unwrap_or_else(|| id_from(&random));
+        if let Some(entry) = self.containers.get(&id) {
+            return Err(Failure::NameTaken {
+                name: entry.container.name.clone(),
+                holder: id,
+            });
+        }
         let name = match spec.name {
             Some(name) => self.free_name(&name)?,
             None => self

@@ -112,7 +112,11 @@ impl EventLoop {
         if self.closed {
             return drop(reply.send(Err(Failure::Stopping)));
         }
-        let id = new_id();
+        let id = spec.id.clone().unwrap_or_else(new_id);
+        if self.networks.get(&id).is_some() {
+            let taken = NetworkFailure::Refused("another network has this id");
+            return drop(reply.send(Err(taken.into())));
+        }
         let own = self.actions.shared.bridge.clone();
         let network = match understand(&self.networks, &spec, &id, &own, clock::now()) {
             Ok(network) => network,

@@ -1,0 +1,173 @@
+//! `drain` and `rebalance`: the scheduler moves the containers, and these commands tell how far it is.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_sdk::EngineClient;
+use berth_wire::cluster::{Availability, HostRow, MoveRow, PlacementRow, SettingsChange};
+use tokio::time::sleep;
+
+use crate::args::{DrainArgs, Global, Output, RebalanceArgs};
+use crate::docker::containers::client;
+use crate::docker::output;
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::terminal::{confirms, note, print, print_line};
+
+/// How often the commands ask how far the moves are.
+const LOOK: Duration = Duration::from_millis(100);
+/// Looks until a host has told which containers it still has.
+const LAST_LOOKS: usize = 10;
+
+pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
+    let engine = client(global)?;
+    let change = SettingsChange {
+        availability: Some(if args.undo {
+            Availability::Active
+        } else {
+            Availability::Drain
+        }),
+        ..SettingsChange::default()
+    };
+    let before = engine.placements(None).await?;
+    engine.change_host(&args.name, &change).await?;
+    let name = host(&engine, &args.name).await?.host.name;
+    if args.undo {
+        note(&format!(
+            "{name} gets containers again; berth rebalance moves some there"
+        ));
+        return Ok(0);
+    }
+    let mut open: BTreeMap<String, Progress> = BTreeMap::new();
+    let mut all = before;
+    let mut done = Vec::new();
+    loop {
+        for row in all
+            .iter()
+            .filter(|row| row.host == name && !done.contains(&row.id))
+        {
+            open.entry(row.id.clone()).or_default();
+        }
+        if open.is_empty() {
+            break;
+        }
+        sleep(LOOK).await;
+        all = engine.placements(None).await?;
+        let is_silent = host(&engine, &name).await?.silent.is_some();
+        for (id, mut progress) in std::mem::take(&mut open) {
+            let Some(row) = all.iter().find(|row| row.id == id) else {
+                continue;
+            };
+            let stays = [&row.stays, if is_silent { &row.waits } else { &row.stays }]
+                .into_iter()
+                .find(|why| !why.is_empty());
+            match stays.filter(|_| row.host == name) {
+                Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
+                None if row.host != name && row.is_settled => {
+                    print_line(&format!("{} moved to {}", row.name, row.host))?
+                }
+                None => {
+                    progress.tell(row);
+                    open.insert(id, progress);
+                    continue;
+                }
+            }
+            done.push(id);
+        }
+    }
+    what_is_left(&engine, &name).await
+}
+
+/// Says whether containers still run on a drained host.
+async fn what_is_left(engine: &EngineClient, name: &str) -> Outcome {
+    let mut running = 0;
+    for _ in 0..LAST_LOOKS {
+        running = host(engine, name).await?.running;
+        if running == 0 {
+            note(&format!(
+                "no container runs on {name}. berth drain --undo {name} lets it have some again"
+            ));
+            return Ok(0);
+        }
+        sleep(LOOK).await;
+    }
+    note(&format!(
+        "{name} is drained, with {running} running that cannot move or belong to its own socket: berth -H cluster ps --filter node={name}"
+    ));
+    Ok(FAILED)
+}
+
+async fn host(engine: &EngineClient, reference: &str) -> Result<HostRow, Failure> {
+    let hosts = engine.hosts().await?;
+    let named = hosts
+        .iter()
+        .find(|row| row.host.name == reference || reference == "self" && row.is_own);
+    let found = named.or_else(|| hosts.iter().find(|row| row.host.id.starts_with(reference)));
+    found
+        .cloned()
+        .ok_or_else(|| Failure::usage(format!("{reference} has left the cluster")))
+}
+
+/// What a container that moves was last said to wait for.
+#[derive(Debug, Default)]
+struct Progress(String);
+
+impl Progress {
+    fn tell(&mut self, row: &PlacementRow) {
+        if !row.waits.is_empty() && self.0 != row.waits {
+            note(&format!("{} {}", row.name, row.waits));
+            self.0.clone_from(&row.waits);
+        }
+    }
+}
+
+pub(super) async fn rebalance(global: &Global, args: &RebalanceArgs) -> Outcome {
+    let engine = client(global)?;
+    let moves = engine.moves().await?;
+    if global.output == Output::Json {
+        print_line(&serde_json::to_string(&moves)?)?;
+    } else if moves.is_empty() {
+        note("no move would make the hosts more even");
+    } else {
+        let lines = moves
+            .iter()
+            .map(|one| vec![one.names.join(", "), one.from.clone(), one.to.clone()]);
+        print(&output::columns(&["CONTAINERS", "FROM", "TO"], lines))?;
+    }
+    let question =
+        "Each is stopped, and started anew on the other host without the files that it has written.\n";
+    if moves.is_empty() || args.dry_run || !args.force && !confirms(question, "nothing was moved")? {
+        return Ok(0);
+    }
+    for one in &moves {
+        if !carry_out(&engine, one).await? {
+            return Ok(FAILED);
+        }
+    }
+    Ok(0)
+}
+
+/// Orders a move and waits for its end; false if the containers stay.
+async fn carry_out(engine: &EngineClient, wanted: &MoveRow) -> Result<bool, Failure> {
+    engine.order_move(wanted).await?;
+    let (names, mut progress) = (wanted.names.join(", "), Progress::default());
+    loop {
+        let mut rows = engine.placements(None).await?;
+        rows.retain(|row| wanted.names.contains(&row.name));
+        match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
+            Ok(row) => progress.tell(row),
+            Err(Some(row)) if row.host == wanted.from => {
+                note(&format!(
+                    "{names} stayed on {}, since the cluster has changed: run berth rebalance again",
+                    row.host
+                ));
+                return Ok(false);
+            }
+            Err(row) => {
+                row.into_iter()
+                    .for_each(|row| note(&format!("{names} moved to {}", row.host)));
+                return Ok(true);
+            }
+        }
+        sleep(LOOK).await;
+    }
+}

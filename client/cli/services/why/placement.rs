@@ -1,0 +1,48 @@
+//! Why the cluster has put a container on its host, or has refused it.
+
+use berth_wire::cluster::PlacementRow;
+use tokio::time::timeout;
+
+use super::engine::PATIENCE;
+use super::explain::line;
+use crate::args::Global;
+use crate::docker::containers;
+
+/// None when no engine answers, or its cluster knows no such container.
+pub(super) async fn ask(global: &Global, name: &str) -> Option<PlacementRow> {
+    if name.is_empty() || name.contains('/') {
+        return None;
+    }
+    let client = containers::client(global).ok()?;
+    timeout(PATIENCE, client.placements(Some(name)))
+        .await
+        .ok()?
+        .ok()?
+        .into_iter()
+        .next()
+}
+
+pub(super) fn text(row: &PlacementRow) -> String {
+    let name = &row.name;
+    if !row.refusal.is_empty() {
+        return line(&format!("{name} was refused: {}", row.refusal));
+    }
+    let place = if row.host.is_empty() {
+        "has no host yet".to_owned()
+    } else {
+        format!("is placed on {}", row.host)
+    };
+    let mut lines = vec![format!("{name} {place}")];
+    lines.extend(row.reasons.iter().map(|reason| format!("  {reason}")));
+    let more = [
+        ("it ", &row.waits),
+        ("it stays: ", &row.stays),
+        ("if its host is lost, ", &row.fail_over),
+    ];
+    lines.extend(
+        more.iter()
+            .filter(|(_, words)| !words.is_empty())
+            .map(|(begin, words)| format!("  {begin}{words}")),
+    );
+    lines.iter().map(|text| line(text)).collect()
+}

@@ -1,0 +1,89 @@
+//! What the agent reports of a container, from what its engine says. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_scheduler::{Activity, Facts, Needs, Request, Tie};
+use berth_wire::cluster::Reserved;
+use berth_wire::docker::ContainerInspect;
+use serde_json::{Value, json};
+
+use super::documents::{networks_of, pick, ports_of, resources};
+use super::recipe::Changes;
+
+/// What `docker update` changes.
+const UPDATED: [&str; 11] = [
+    "RestartPolicy",
+    "Memory",
+    "MemorySwap",
+    "MemoryReservation",
+    "NanoCpus",
+    "CpuShares",
+    "CpuPeriod",
+    "CpuQuota",
+    "CpusetCpus",
+    "CpusetMems",
+    "PidsLimit",
+];
+
+/// `networks` has the bodies that create the container's networks, by their ids.
+pub(super) fn facts(seen: &ContainerInspect, request: &Request, networks: &BTreeMap<String, Value>) -> Facts {
+    let named = &request.needs.reserved.ports;
+    let chosen = ports_of(&seen.network_settings.ports).filter(|(_, port)| !named.contains(port));
+    let chosen: BTreeMap<String, String> = chosen.map(|(inner, port)| (inner.to_owned(), port)).collect();
+    let containers = request
+        .needs
+        .ties
+        .iter()
+        .filter(|tie| matches!(tie, Tie::Container(_)))
+        .cloned();
+    let needs = Needs {
+        reserved: Reserved {
+            ports: named.clone(),
+            ..resources(&seen.host_config)
+        },
+        bound: request.needs.bound.clone(),
+        ties: containers
+            .chain(networks_of(seen).map(|(_, id)| Tie::Network(id.to_owned())))
+            .collect(),
+    };
+    let known = networks_of(seen).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
+    let changes = Changes {
+        host_config: pick(&json!(seen.host_config), &UPDATED),
+        endpoints: endpoints(seen),
+        networks: known.collect(),
+        ports: chosen.clone(),
+    };
+    Facts {
+        name: seen.name.trim_start_matches('/').to_owned(),
+        activity: match seen.state.status.as_str() {
+            "created" => Activity::Created,
+            _ if seen.state.running || seen.state.restarting => Activity::Running,
+            _ => Activity::Ended,
+        },
+        restarts: !matches!(seen.host_config.restart_policy.name.as_str(), "" | "no"),
+        is_temporary: seen.host_config.auto_remove,
+        needs,
+        chosen_ports: chosen.into_values().collect(),
+        warnings: Vec::new(),
+        changes: json!(changes),
+    }
+}
+
+/// What the container wants of each network, without what it was given there.
+fn endpoints(seen: &ContainerInspect) -> BTreeMap<String, Value> {
+    let networks = seen.network_settings.networks.iter().map(|(name, endpoint)| {
+        let mut endpoint = endpoint.clone();
+        if let Some(aliases) = &mut endpoint.aliases {
+            // The engine adds the short id to those that were asked for.
+            aliases.retain(|alias| Some(alias.as_str()) != seen.id.get(..12));
+        }
+        (
+            name.clone(),
+            pick(
+                &json!(endpoint),
+                &["IPAMConfig", "Links", "Aliases", "DriverOpts"],
+            ),
+        )
+    });
+    networks.collect()
+}

@@ -1,0 +1,105 @@
+//! How a container is made on another host: from the request as it came, with what clients have changed since. Pure.
+//!
+//! Building the request from `docker inspect` was the alternative; that cannot tell what the client said from what the image or the
+//! old host added.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// What may differ from the request.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Changes {
+    /// Members of `HostConfig`.
+    pub(super) host_config: Value,
+    /// The networks that it is in, by their names.
+    pub(super) endpoints: BTreeMap<String, Value>,
+    /// Bodies that create those, by their ids.
+    pub(super) networks: BTreeMap<String, Value>,
+    /// The port of the host that the engine chose for a port of the container, as `32768/tcp`.
+    pub(super) ports: BTreeMap<String, String>,
+}
+
+impl Changes {
+    /// Brings the body of a request up to date.
+    pub(super) fn apply(&self, body: &mut Value, keeps_ports: bool) {
+        for (name, value) in self.host_config.as_object().into_iter().flatten() {
+            body["HostConfig"][name] = value.clone();
+        }
+        self.apply_networks(body);
+        for (inner, port) in self.ports.iter().filter(|_| keeps_ports) {
+            let number = port.split('/').next().unwrap_or_default();
+            let bindings = &mut body["HostConfig"]["PortBindings"][inner];
+            let mut all = bindings.as_array().cloned().unwrap_or_default();
+            let is_named = |binding: &Value| {
+                binding["HostPort"]
+                    .as_str()
+                    .is_some_and(|text| text.parse::<u16>().is_ok_and(|port| port > 0))
+            };
+            match all.iter_mut().find(|binding| !is_named(binding)) {
+                Some(binding) => binding["HostPort"] = json!(number),
+                None => all.push(json!({ "HostPort": number })),
+            }
+            *bindings = Value::Array(all);
+        }
+    }
+
+    fn apply_networks(&self, body: &mut Value) {
+        let mode = body["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
+        if matches!(mode, "host" | "none") || mode.starts_with("container:") {
+            return;
+        }
+        let name = if matches!(mode, "" | "default") {
+            "bridge"
+        } else {
+            mode
+        };
+        let is_still_in =
+            self.endpoints.contains_key(name) || self.networks.keys().any(|id| id.starts_with(name));
+        if !is_still_in {
+            body["HostConfig"]["NetworkMode"] =
+                json!(self.endpoints.keys().next().map_or("none", String::as_str));
+        }
+        let asked = body["NetworkingConfig"]["EndpointsConfig"].take();
+        let mut endpoints = self.endpoints.clone();
+        for (name, endpoint) in &mut endpoints {
+            if let Some(mac) = asked[name]["MacAddress"].as_str() {
+                endpoint["MacAddress"] = json!(mac);
+            }
+        }
+        body["NetworkingConfig"]["EndpointsConfig"] = json!(endpoints);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_what_clients_have_changed() {
+        let changes = Changes {
+            host_config: json!({ "Memory": 7 }),
+            endpoints: [("back".to_owned(), json!({ "Aliases": ["db"] }))].into(),
+            networks: BTreeMap::new(),
+            ports: [("80/tcp", "4000/tcp"), ("53/udp", "4001/udp")]
+                .map(|(a, b)| (a.to_owned(), b.to_owned()))
+                .into(),
+        };
+        let asked = json!({ "Image": "app", "HostConfig": { "Memory": 5, "NetworkMode": "front",
+            "PortBindings": { "80/tcp": [{ "HostPort": "8080" }, { "HostIp": "127.0.0.1", "HostPort": "" }] } } });
+        let mut body = asked.clone();
+        changes.apply(&mut body, true);
+        let wanted = json!({ "Image": "app", "HostConfig": { "Memory": 7, "NetworkMode": "back", "PortBindings": {
+            "80/tcp": [{ "HostPort": "8080" }, { "HostIp": "127.0.0.1", "HostPort": "4000" }], "53/udp": [{ "HostPort": "4001" }] } },
+            "NetworkingConfig": { "EndpointsConfig": { "back": { "Aliases": ["db"] } } } });
+        assert_eq!(body, wanted);
+        let mut body = asked.clone();
+        changes.apply(&mut body, false);
+        assert_eq!(
+            body["HostConfig"]["PortBindings"],
+            asked["HostConfig"]["PortBindings"]
+        );
+    }
+}

@@ -1,0 +1,160 @@
+//! A name is given once at the cluster's socket. The scheduler sees to that for new containers; a rename holds the name meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::keys;
+use berth_sdk::{DeleteOptions, SetOptions};
+use http::Method;
+use serde_json::Value;
+
+use super::head::Head;
+use super::{Door, LONGEST_ANSWER, Plan};
+use crate::engines::OWN_ANSWER;
+use crate::exchange::encode;
+use crate::refusal::Refusal;
+use crate::state::View;
+
+/// Seconds that a name is kept for a rename, should this host fall silent meanwhile.
+const CLAIM: u64 = 30;
+/// Longest wait until the cluster has heard that a container was removed or renamed.
+const HEARING: Duration = Duration::from_secs(5);
+/// The store's word for a key that is there.
+const KEY_EXISTS: u16 = 105;
+
+fn conflict(name: &str, holder: &str) -> Refusal {
+    Refusal {
+        status: 409,
+        message: berth_scheduler::Refusal::name_in_use(name, holder),
+    }
+}
+
+/// The cluster's container of this name.
+fn placed<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth_scheduler::Container)> {
+    view.containers
+        .iter()
+        .find(|(_, container)| container.name() == name)
+}
+
+impl Door {
+    /// Refuses a name that a container has, other than `but`. The host of that container is asked: it may have been removed just now.
+    pub(super) async fn check_name(self: &Arc<Self>, name: &str, but: Option<&str>) -> Result<(), Refusal> {
+        if name.is_empty() {
+            return Ok(());
+        }
+        let view = Arc::clone(&self.host.view.borrow());
+        let placed_holder = placed(&view, name);
+        if let Some((id, _)) = placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != but)
+        {
+            return Err(conflict(name, id));
+        }
+        let known = placed_holder.and_then(|(id, one)| Some((one.host()?.to_owned(), id.clone())));
+        let told = self.told(name, |one| {
+            one.names
+                .iter()
+                .any(|known| known.strip_prefix('/') == Some(name))
+        });
+        let own = (self.host.id.clone(), String::new());
+        for (host, id) in [own].into_iter().chain(known).chain(told) {
+            let answer = self
+                .host
+                .ask(
+                    &host,
+                    &format!("/containers/{}/json", encode(name)),
+                    LONGEST_ANSWER,
+                )
+                .await;
+            let holder = match answer {
+                Ok(answer) => {
+                    let found: Value = answer.document().unwrap_or_default();
+                    let has_it =
+                        found["Name"].as_str().and_then(|known| known.strip_prefix('/')) == Some(name);
+                    found["Id"].as_str().filter(|_| has_it).map(str::to_owned)
+                }
+                Err(refusal) if host == self.host.id => return Err(refusal),
+                Err(_) => Some(id),
+            };
+            if let Some(holder) =
+                holder.filter(|holder| Some(holder.as_str()) != but && view.eviction(&host, holder).is_none())
+            {
+                return Err(conflict(name, &holder));
+            }
+        }
+        if let Some((id, _)) = placed_holder.filter(|(id, _)| Some(id.as_str()) != but) {
+            let is_free = |view: &View| view.containers.get(id).is_none_or(|one| one.name() != name);
+            self.host.until(HEARING, |view| is_free(view).then_some(())).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rename(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Plan, Refusal> {
+        let (host, id) = self.find_container(reference).await?;
+        let name = head.parameter("name").unwrap_or_default();
+        let name = name.strip_prefix('/').unwrap_or(&name);
+        let target = head.with_segment(1, &id);
+        if name.is_empty()
+            || !name
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
+        {
+            // The engine refuses it in its own words.
+            return Ok(Plan::Of(host, target));
+        }
+        self.claim(name).await?;
+        let renamed = async {
+            self.check_name(name, Some(&id)).await?;
+            let answer = self
+                .host
+                .call(&host, (Method::POST, &target), &Value::Null, OWN_ANSWER)
+                .await?
+                .success()?;
+            let is_heard = |view: &View| view.containers.get(&id).is_none_or(|one| one.name() == name);
+            self.host
+                .until(HEARING, |view| is_heard(view).then_some(()))
+                .await;
+            Ok(Plan::Answer(answer.status, Value::Null))
+        };
+        let renamed = renamed.await;
+        // It goes by itself if the store does not answer.
+        drop(
+            self.host
+                .store
+                .delete(&keys::of("names", name), &DeleteOptions::default())
+                .await,
+        );
+        renamed
+    }
+
+    /// Keeps a name for a moment, and waits until this host has seen every request that came before.
+    async fn claim(&self, name: &str) -> Result<(), Refusal> {
+        let options = SetOptions {
+            ttl: Some(CLAIM),
+            prev_exist: Some(false),
+            ..SetOptions::default()
+        };
+        match self
+            .host
+            .store
+            .set(&keys::of("names", name), &self.host.id, &options)
+            .await
+        {
+            Ok(answer) => {
+                let index = answer.event.node.modified_index;
+                self.host
+                    .until(HEARING, |view| (view.index >= index).then_some(()))
+                    .await;
+                Ok(())
+            }
+            Err(error) if error.store_code() == Some(KEY_EXISTS) => {
+                Err(conflict(name, "that is being renamed"))
+            }
+            // `.` and `..` are no keys, and no names either.
+            Err(error) if error.is_store_refusal() => Ok(()),
+            Err(error) => Err(Refusal::unavailable(format!(
+                "the cluster's store does not answer, so that nobody knows whether the name is free: {}. The host's own socket \
+                 works without it",
+                error.chain()
+            ))),
+        }
+    }
+}

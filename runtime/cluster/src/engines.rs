@@ -1,0 +1,92 @@
+//! Calls of the engine of any host: of this one by its socket, of the others by their entrances.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use berth_wire::cluster::HostDocument;
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::net::UnixStream;
+
+use crate::cluster::Active;
+use crate::exchange::{Answer, ask};
+use crate::refusal::Refusal;
+use crate::state::place;
+use crate::ways::{Duplex, Purpose};
+
+/// Longest wait for the engine of this host, without which there is no answer at all.
+pub(crate) const OWN_ANSWER: Duration = Duration::from_secs(20);
+
+impl Active {
+    /// A connection with the engine of a host.
+    pub(crate) async fn connect(&self, id: &str) -> Result<Box<dyn Duplex>, Refusal> {
+        if id == self.id {
+            let engine = UnixStream::connect(&self.engine).await;
+            let engine =
+                engine.map_err(|error| Refusal::failed("calling the engine of this host", &error))?;
+            return Ok(Box::new(engine));
+        }
+        let host = self.view.borrow().hosts.get(id).cloned();
+        let host = host.ok_or_else(|| Refusal::unavailable("the host has left the cluster"))?;
+        let place = place(&host.address, host.port);
+        let mut called = self.ways.call(&place, Purpose::Engine).await;
+        if called
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+            && self.view.borrow().is_ready(id)
+        {
+            // It has its lease, and may only be busy.
+            called = self.ways.call(&place, Purpose::Engine).await;
+        }
+        match called {
+            Ok(engine) => Ok(Box::new(engine)),
+            Err(error) => Err(Refusal::unavailable(format!("{}: {error}", self.silence(&host)))),
+        }
+    }
+
+    /// A host that does not answer, in words.
+    pub(crate) fn silence(&self, host: &HostDocument) -> String {
+        match self.view.borrow().silent_for(&host.id) {
+            Some(silent) => format!("{} silent for {} s", host.name, silent.as_secs()),
+            None => format!("{} does not answer", host.name),
+        }
+    }
+
+    /// Sends a request to the engine of a host, with a body unless that is null.
+    pub(crate) async fn call(
+        &self,
+        id: &str,
+        (method, target): (Method, &str),
+        body: &Value,
+        limit: Duration,
+    ) -> Result<Answer, Refusal> {
+        let engine = self.connect(id).await?;
+        let body = if body.is_null() {
+            Bytes::new()
+        } else {
+            body.to_string().into()
+        };
+        let answer = ask(engine, method, target, body, limit).await;
+        answer.map_err(|error| Refusal::unavailable(format!("no answer: {error}")))
+    }
+
+    /// Asks the engine of a host; `limit` is for other hosts.
+    pub(crate) async fn ask(&self, id: &str, target: &str, limit: Duration) -> Result<Answer, Refusal> {
+        let limit = if id == self.id { OWN_ANSWER } else { limit };
+        self.call(id, (Method::GET, target), &Value::Null, limit).await
+    }
+
+    /// A document of this host's engine; none if that has no such thing.
+    pub(crate) async fn look_up<T: DeserializeOwned>(&self, target: &str) -> Result<Option<T>, Refusal> {
+        let answer = self.ask(&self.id, target, OWN_ANSWER).await?;
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let document = answer.success()?.document();
+        document
+            .map(Some)
+            .map_err(|error| Refusal::failed("reading an answer of the engine", &error))
+    }
+}

@@ -1,0 +1,73 @@
+//! Containers move because an operator says so, and for no other reason.
+
+use berth_harness::{Hosts, need_root, until};
+
+use crate::{PATIENCE, berth, door, expect_why, host_of, listed, registered, running_on, sleeper};
+
+/// moby/moby#24103: a host that was new or back stayed empty, and people restarted services by script.
+#[test]
+fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    let docker = door(&hosts, 0);
+    docker.ok(&["node", "update", "--availability", "pause", "host0"]);
+    docker.ok(&["network", "create", "shop"]);
+    sleeper(&docker, "front", "--restart always --network shop").ok();
+    sleeper(&docker, "back", "--network shop").ok();
+    sleeper(&docker, "plain", "").ok();
+    sleeper(&docker, "db", "--restart always -v data:/data").ok();
+    sleeper(&docker, "web", "--restart always -p 8080:80").ok();
+    hosts.berth(0, &["drain", "--undo", "host0"]).ok();
+    let drained = hosts.berth(0, &["drain", "host1"]);
+    assert!(
+        drained.code == 1 && drained.stdout.contains("db stays: volume data"),
+        "{drained:?}"
+    );
+    assert!(drained.stdout.contains("web moved to host0"), "{drained:?}");
+    until("the containers that have moved", PATIENCE, || {
+        (running_on(&hosts, 0).len() == 4).then_some(())
+    });
+    assert_eq!(running_on(&hosts, 1), ["db"]);
+    docker.ok(&["exec", "front", "ping", "-c", "1", "back"]);
+    until("web's address", PATIENCE, || {
+        (registered(&hosts, 1, "web") == ["192.0.2.1:8080"]).then_some(())
+    });
+    expect_why(&hosts, 1, "web", "moved from host1, which was drained");
+    assert!(hosts.berth(0, &["hosts"]).ok().contains("drained"));
+    docker.ok(&["stop", "db"]);
+    hosts.berth(0, &["drain", "host1"]).ok();
+    assert!(
+        hosts
+            .berth(0, &["drain", "nobody"])
+            .stderr
+            .contains("nobody not found")
+    );
+
+    hosts.berth(0, &["drain", "--undo", "host1"]).ok();
+    let planned = hosts.berth(1, &["rebalance", "--dry-run"]).ok().to_owned();
+    assert!(
+        planned
+            .lines()
+            .nth(1)
+            .unwrap()
+            .split_whitespace()
+            .eq(["web", "host0", "host1"]),
+        "{planned}"
+    );
+    assert_eq!(running_on(&hosts, 1), [""; 0], "nothing moves by itself");
+    hosts.berth(1, &["rebalance"]).ok();
+    assert_eq!(host_of(&docker, "web"), 1);
+    until("web's address", PATIENCE, || {
+        (registered(&hosts, 0, "web") == ["192.0.2.2:8080"]).then_some(())
+    });
+    assert!(hosts.berth(1, &["rebalance"]).stderr.contains("no move"));
+
+    // A host that leaves keeps its containers, and the others do not start them a second time.
+    hosts.berth(1, &["leave"]).ok();
+    until("one host", PATIENCE, || {
+        (listed(&hosts, 0).len() == 1).then_some(())
+    });
+    sleeper(&docker, "web", "-p 8080:80").ok();
+    assert_eq!(running_on(&hosts, 1), ["web"]);
+}

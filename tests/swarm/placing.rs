@@ -1,0 +1,233 @@
+//! A new container goes to the host that fits.
+
+use berth_harness::{Finished, Hosts, need_root, until};
+
+use crate::{PATIENCE, berth, door, expect_why, host_of, listed, running_on, sleeper};
+
+fn expect_refusal(refused: &Finished, words: &str) {
+    assert!(
+        refused.code == 125 && refused.stderr.contains(words),
+        "{words:?} in {refused:?}"
+    );
+}
+
+/// The example of classic Swarm's manual.
+#[test]
+fn constraints_choose_the_host_and_refusals_say_why() {
+    need_root();
+    let disk = ["--label", "storage=disk"];
+    let hosts = Hosts::start_with(&berth(), &[&disk, &disk, &["--label", "storage=ssd"]]);
+    hosts.join_all();
+    // Only the host that is asked has this image.
+    hosts.docker(0)[0].ok(&[
+        "create", "--name", "base", "--expose", "3306", "app", "sleep", "10000",
+    ]);
+    hosts.docker(0)[0].ok(&["commit", "base", "mysql"]);
+    for docker in hosts.cluster(0) {
+        let id = docker.ok(&[
+            "run",
+            "-d",
+            "-P",
+            "-e",
+            "constraint:storage==ssd",
+            "--name",
+            "db",
+            "mysql",
+        ]);
+        assert_eq!(running_on(&hosts, 2), ["db"]);
+        let row = docker.ok(&["ps", "--format", "{{.Image}} {{.Status}} {{.Ports}}"]);
+        assert!(
+            row.starts_with("mysql Up ") && row.contains(" on host2 192.0.2.3:"),
+            "{row}"
+        );
+        assert_eq!(docker.ok(&["inspect", "-f", "{{.Id}}", "db"]), id);
+        assert!(!docker.ok(&["exec", "db", "env"]).contains("constraint"));
+        let info = docker.ok(&["info"]);
+        assert!(
+            info.contains("Strategy: spread") && info.contains("Labels: storage=ssd"),
+            "{info}"
+        );
+        expect_why(
+            &hosts,
+            1,
+            "db",
+            "db is placed on host2\n  storage==ssd: not host0, host1\n",
+        );
+        // The name is free the moment that the removal has returned.
+        docker.ok(&["rm", "-f", "db"]);
+    }
+    let docker = door(&hosts, 1);
+    let reason = "no host fits: storage==tape: not host0, host1, host2";
+    expect_refusal(
+        &sleeper(&docker, "archive", "-e constraint:storage==tape"),
+        reason,
+    );
+    expect_why(&hosts, 2, "archive", &format!("archive was refused: {reason}"));
+    let too_large = sleeper(&docker, "large", "-e constraint:storage=ssd -m 100000g");
+    expect_refusal(
+        &too_large,
+        "storage=ssd: not host0, host1; 100000 GiB free: not host2",
+    );
+    expect_refusal(&sleeper(&docker, "odd", "-e constraint:ssd"), "write KEY==VALUE");
+    expect_refusal(
+        &sleeper(&docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
+        "NONSENSE",
+    );
+    assert_eq!(
+        docker.ok(&["ps", "-a", "--format", "{{.Names}}"]),
+        "base",
+        "a refusal leaves nothing"
+    );
+    sleeper(&docker, "soft", "-e constraint:storage==~tape").ok();
+    hosts
+        .berth(2, &["hosts", "label", "host0", "storage=tape", "zone=a"])
+        .ok();
+    sleeper(&docker, "archive", "-e constraint:storage==t*").ok();
+    assert_eq!(host_of(&docker, "archive"), 0);
+    hosts.berth(2, &["hosts", "label", "host0", "storage-"]).ok();
+    assert!(hosts.berth(2, &["hosts"]).ok().contains("storage=disk,zone=a"));
+    assert!(
+        hosts
+            .berth(2, &["hosts", "label", "host0", "a b=c"])
+            .stderr
+            .contains("letters, digits")
+    );
+    docker.ok(&[
+        "node",
+        "update",
+        "--label-add",
+        "zone=b",
+        "--availability",
+        "pause",
+        "host1",
+    ]);
+    expect_refusal(
+        &sleeper(&docker, "paused", "-e constraint:zone==b"),
+        "neither drained nor paused: not host1",
+    );
+    let printed = docker.ok(&[
+        "run",
+        "--rm",
+        "-e",
+        "constraint:node!=/host[01]/",
+        "app",
+        "echo",
+        "far",
+    ]);
+    assert_eq!(printed, "far");
+}
+
+#[test]
+fn ports_reservations_and_neighbours_count() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 3);
+    sleeper(&hosts.docker(0)[0], "own", "-p 8080:80").ok();
+    hosts.join_all();
+    until("the containers of host0", PATIENCE, || {
+        (listed(&hosts, 1)[0]["running"] == 1).then_some(())
+    });
+    let docker = door(&hosts, 0);
+    let place = |name: &str, flags: &str| {
+        sleeper(&docker, name, flags).ok();
+        host_of(&docker, name)
+    };
+    assert_eq!([place("web1", "-p 8080:80"), place("web2", "-p 8080:80")], [1, 2]);
+    expect_refusal(
+        &sleeper(&docker, "web3", "-p 8080:80"),
+        "port 8080/tcp free: not host0, host1, host2",
+    );
+    docker.ok(&["stop", "web1"]);
+    assert_eq!(place("web3", "-p 8080:80"), 1, "what has ended takes nothing");
+    assert_eq!(place("beside", "-e affinity:container==web2"), 2);
+    assert_eq!(place("apart", "-e affinity:container!=web*"), 0);
+    assert_eq!(place("linked", "--link web3"), 1);
+    assert_eq!(
+        place("sharing", "--network container:web2 --volumes-from beside"),
+        2
+    );
+    expect_refusal(
+        &sleeper(&docker, "torn", "--link web3 --link web2"),
+        "container web2: not host1",
+    );
+    let all = format!("--cpus {}", listed(&hosts, 0)[0]["host"]["cpus"]);
+    let mut full = ["full1", "full2", "full3"].map(|name| place(name, &all));
+    full.sort_unstable();
+    assert_eq!(full, [0, 1, 2]);
+    expect_refusal(
+        &sleeper(&docker, "more", "--cpus 0.5"),
+        "0.5 CPUs free: not host0, host1, host2",
+    );
+    docker.ok(&["rm", "-f", "full1", "full2", "full3"]);
+    hosts.berth(0, &["up", "--strategy", "binpack"]).ok();
+    assert_eq!(place("first", "-m 64m -e constraint:node==host1"), 1);
+    assert_eq!([place("second", "-m 64m"), place("third", "")], [1, 1]);
+}
+
+/// moby/swarmkit#2373: a database was started on another node, with an empty volume.
+#[test]
+fn containers_go_where_their_data_is() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    let docker = door(&hosts, 0);
+    let run = |flags: &str, script: &str| {
+        let mut words: Vec<&str> = ["run", "--rm"]
+            .into_iter()
+            .chain(flags.split_whitespace())
+            .collect();
+        words.extend(["app", "sh", "-c", script]);
+        docker.run(&words)
+    };
+    // Until a container uses them, a volume and a network are only names: they follow it.
+    docker.ok(&["volume", "create", "--label", "kept=yes", "data"]);
+    let network = docker.ok(&["network", "create", "project"]);
+    run(
+        "-e constraint:node==host1 -v data:/data --network project",
+        "echo kept > /data/file",
+    )
+    .ok();
+    assert_eq!(
+        hosts.docker(1)[0].ok(&["volume", "ls", "-q", "--filter", "label=kept=yes"]),
+        "data"
+    );
+    assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
+    assert_eq!(
+        docker.ok(&["network", "ls", "-q", "--no-trunc", "--filter", "name=project"]),
+        network
+    );
+    assert_eq!(run("-v data:/data", "cat /data/file").ok(), "kept");
+    expect_refusal(
+        &run("-e constraint:node==host0 -v data:/data", "true"),
+        "volume data: not host0",
+    );
+    // A volume with data stays, also when no container has it.
+    hosts.docker(0)[0].ok(&["run", "--rm", "-v", "here:/data", "app", "touch", "/data/file"]);
+    expect_refusal(
+        &run("-e constraint:node==host1 -v here:/data", "true"),
+        "volume here: not host1",
+    );
+    sleeper(&docker, "busy", "-e constraint:node==host0").ok();
+    let bind = format!("-v {}:/host", hosts.path(0, "shared").display());
+    sleeper(&docker, "bound", &bind).ok();
+    assert_eq!(
+        host_of(&docker, "bound"),
+        0,
+        "a path is that of the host that was asked"
+    );
+    expect_why(
+        &hosts,
+        1,
+        "bound",
+        "if its host is lost, it waits for that host: path /",
+    );
+    docker.ok(&["network", "create", "later"]);
+    sleeper(&docker, "member", "--network project").ok();
+    docker.ok(&["network", "connect", "later", "member"]);
+    let networks = docker.ok(&[
+        "inspect",
+        "-f",
+        "{{len .NetworkSettings.Networks}} {{.Node.Name}}",
+        "member",
+    ]);
+    assert_eq!(networks, "2 host1");
+}
