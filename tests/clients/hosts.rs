@@ -89,7 +89,7 @@ fn the_newest_docker_py_works_at_the_socket_of_a_cluster() {
         .arg(source("python/docker_containers.py"))
         .arg(socket(&hosts, 1))
         .arg(busybox_rootfs(scratch.path()))
-        .arg("host1");
+        .args(["host0", "host1"]);
     run(&mut python, LONG).ok();
 }
 

@@ -57,6 +57,12 @@ fn constraints_choose_the_host_and_refusals_say_why() {
         docker.ok(&["rm", "-f", "db"]);
     }
     let docker = door(&hosts, 1);
+    docker.ok(&["rmi", "mysql"]);
+    assert_eq!(
+        docker.ok(&["images", "-q", "mysql"]),
+        "",
+        "its copy on host2 has gone too"
+    );
     let reason = "no host fits: storage==tape: not host0, host1, host2";
     expect_refusal(
         &sleeper(&docker, "archive", "-e constraint:storage==tape"),

@@ -83,7 +83,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-harness", &["berth-sdk", "berth-wire"]),
-    ("berth-bench", &["berth-harness", "berth-sdk", "berth-wire"]),
+    (
+        "berth-bench",
+        &["berth-harness", "berth-scheduler", "berth-sdk", "berth-wire"],
+    ),
     ("xtask", &[]),
 ];
 

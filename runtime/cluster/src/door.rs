@@ -173,8 +173,10 @@ impl Door {
                 let image = head.parameter("names").unwrap_or_default();
                 Ok(Plan::Of(self.find_image(&image).await, head.target.clone()))
             }
+            ("DELETE", ["images", image @ ..]) if !image.is_empty() => {
+                self.remove_image(head, &image.join("/")).await
+            }
             ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "push" | "tag"])
-            | ("DELETE", ["images", image @ ..])
                 if !image.is_empty() =>
             {
                 let host = self.find_image(&image.join("/")).await;

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::cluster::random_word;
 use crate::refusal::Refusal;
 use crate::ways::{Purpose, Ways, probe_silence};
 
@@ -46,7 +47,8 @@ impl Relay {
         let way = Arc::new(Way {
             ways,
             members,
-            preferred: AtomicUsize::default(),
+            // Gateways begin with different members, which share the work then.
+            preferred: AtomicUsize::new(random_word()?.bytes().map(usize::from).sum()),
         });
         let mut tasks = JoinSet::new();
         for address in addresses {

@@ -5,6 +5,7 @@
 mod builds;
 mod clients;
 mod cluster;
+mod cluster_run;
 mod compose;
 mod containers;
 mod containers_commands;
@@ -32,7 +33,7 @@ use anyhow::Context;
 use containers::Part;
 use figures::rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|cluster|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth|--plot FOLDER] (store, watches included, and containers without a word)";
+const USAGE: &str = "usage: berth-bench [store|watches|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth|--plot FOLDER] (store, watches included, and containers without a word)";
 
 fn main() -> ExitCode {
     if let Some(folder) = std::env::var_os("BERTH_PEERS") {
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
         ["store"] => store::run(),
         ["watches"] => store::watches(),
         ["cluster"] => cluster::run(),
+        ["cluster-run"] => cluster_run::run(),
         ["kills"] => cluster::kills(rounds(cluster::KILLS)),
         ["discovery"] => discovery::run(),
         ["growth"] => sizes::run(),

@@ -1,5 +1,5 @@
 """docker-py and containers: images, life cycles, streams, statistics, error classes. Arguments: URL, root file system, and
-at the socket of a cluster the host whose containers may be pruned."""
+at the socket of a cluster its hosts."""
 
 import sys
 import threading
@@ -8,8 +8,9 @@ import time
 import docker
 from docker import errors
 
-url, rootfs, *host = sys.argv[1:]
-of_host = {"node": host} if host else {}
+url, rootfs, *hosts = sys.argv[1:]
+# A prune at the socket of a cluster is for one host.
+each_host = [{"node": host} for host in hosts] or [{}]
 began = int(time.time()) - 1
 client = docker.DockerClient(base_url=url, version="auto", timeout=60)
 
@@ -168,10 +169,11 @@ assert heard["Actor"]["Attributes"]["name"] == "crate", heard
 assert box.wait()["StatusCode"] == 137
 
 # The end.
-pruned = client.containers.prune(filters=of_host)
-assert box.id in pruned["ContainersDeleted"] and pruned["SpaceReclaimed"] >= 0, pruned
+pruned = [client.containers.prune(filters=of_host) for of_host in each_host]
+assert any(box.id in (one["ContainersDeleted"] or []) and one["SpaceReclaimed"] >= 0 for one in pruned), pruned
 refused(errors.NotFound, box.reload)
 assert client.containers.list(all=True) == []
 client.images.remove("made:1")
-client.images.prune(filters={"dangling": True, **of_host})
+for of_host in each_host:
+    client.images.prune(filters={"dangling": True, **of_host})
 client.close()

@@ -1,0 +1,224 @@
+//! What a cluster of hosts costs: a container on another host, the scheduler's decisions, and `ps` and idleness with 100 hosts.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use berth_harness::{Berth, Hosts, request, request_unix_within};
+use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit};
+use berth_wire::cluster::HostDocument;
+use berth_wire::transaction::{Transaction, Write};
+use serde_json::{Value, json};
+
+use crate::containers::JSON;
+use crate::figures::{cpu_seconds, median, rounds, table, wished};
+
+/// Longest wait for one answer.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Hosts of the large cluster.
+const HOSTS: u8 = 100;
+/// Requests that the scheduler places.
+const REQUESTS: usize = 10_000;
+/// Seconds of idleness that are measured: each host writes its status at least once in them.
+const IDLE: u64 = 60;
+
+pub(crate) fn run() -> anyhow::Result<()> {
+    let berth = Berth::new(crate::berth_program()?);
+    let show = |rows: Vec<[String; 3]>| {
+        table(
+            &["what", "hosts", "figure"],
+            &rows.into_iter().map(Vec::from).collect::<Vec<_>>(),
+        );
+    };
+    show(vec![decisions()?]);
+    show(runs(&berth)?);
+    show(many_hosts(&berth, wished("BERTH_BENCH_HOSTS").unwrap_or(HOSTS))?);
+    Ok(())
+}
+
+fn ask(socket: &Path, method: &str, target: &str, body: &Value) -> anyhow::Result<Value> {
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    let answer = request_unix_within(socket, method, target, &JSON, body.as_bytes(), PATIENCE)?;
+    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
+    Ok(serde_json::from_str(&answer.text()).unwrap_or_default())
+}
+
+/// Creates and starts a container; returns its id and the milliseconds that it took.
+fn run_one(socket: &Path, variables: &[String]) -> anyhow::Result<(String, f64)> {
+    let body =
+        json!({ "Image": "app", "Cmd": ["sleep", "100000"], "StopSignal": "SIGKILL", "Env": variables });
+    let begun = Instant::now();
+    let made = ask(socket, "POST", "/containers/create", &body)?;
+    let id = made["Id"].as_str().context("an answer without an id")?;
+    ask(socket, "POST", &format!("/containers/{id}/start"), &Value::Null)?;
+    Ok((id.to_owned(), begun.elapsed().as_secs_f64() * 1e3))
+}
+
+fn runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
+    let hosts = Hosts::start(berth, 3);
+    hosts.join_all();
+    let ways = [
+        ("create and start at the host's own socket", "berth.sock", None),
+        (
+            "at the cluster's socket, on this host",
+            "cluster.sock",
+            Some("constraint:node==host1"),
+        ),
+        (
+            "at the cluster's socket, on another host",
+            "cluster.sock",
+            Some("constraint:node==host2"),
+        ),
+    ];
+    let mut times = [const { Vec::new() }; 3];
+    for _ in 0..rounds(50) {
+        for ((_, socket, constraint), times) in ways.iter().zip(&mut times) {
+            let socket = hosts.path(1, socket);
+            let (id, time) = run_one(&socket, &Vec::from_iter(constraint.map(str::to_owned)))?;
+            times.push(time);
+            ask(
+                &socket,
+                "DELETE",
+                &format!("/containers/{id}?force=1"),
+                &Value::Null,
+            )?;
+        }
+    }
+    let row = |((what, ..), times): (&(&str, _, _), _)| {
+        [
+            (*what).to_owned(),
+            "3 real".to_owned(),
+            format!("{:.1} ms", median(times)),
+        ]
+    };
+    Ok(ways.iter().zip(times).map(row).collect())
+}
+
+/// The scheduler alone, with a state in which each of its writes arrives.
+fn decisions() -> anyhow::Result<[String; 3]> {
+    let mut state = State::default();
+    let set = |state: &mut State, key: &str, value: &str| state.apply(key, Some(value), state.index + 1);
+    let commit = |state: &mut State, transaction: &Transaction| {
+        for write in &transaction.writes {
+            if let Write::Set(write) = write {
+                set(state, &write.key, &write.value);
+            }
+        }
+    };
+    for number in 0..HOSTS {
+        let host = HostDocument {
+            id: format!("{number:032}"),
+            name: format!("host{number}"),
+            cpus: 64,
+            memory: 256 << 30,
+            labels: [(
+                "storage".to_owned(),
+                ["ssd", "disk"][usize::from(number % 2)].to_owned(),
+            )]
+            .into(),
+            takes_containers: true,
+            ..HostDocument::default()
+        };
+        set(
+            &mut state,
+            &keys::of("hosts", &host.id),
+            &serde_json::to_string(&host)?,
+        );
+        set(&mut state, &keys::of("leases", &host.id), "lease");
+    }
+    for number in 0..REQUESTS {
+        let mut request = Request {
+            name: format!("c{number}"),
+            service: format!("service{}", number % 50),
+            constraints: Vec::from_iter(
+                (number % 2 == 0)
+                    .then(|| Rule::parse("storage==ssd"))
+                    .transpose()?,
+            ),
+            ..Request::default()
+        };
+        request.needs.reserved.memory = 256 << 20;
+        commit(&mut state, &submit(&format!("{number:064}"), &request));
+    }
+    let mut scheduler = Scheduler::new(&format!("{:032}", 0), "lease");
+    let begun = Instant::now();
+    loop {
+        let transactions = scheduler.decide(&state, 0);
+        if transactions.is_empty() {
+            break;
+        }
+        transactions
+            .iter()
+            .for_each(|transaction| commit(&mut state, transaction));
+    }
+    let seconds = begun.elapsed().as_secs_f64();
+    let placed = state
+        .containers
+        .values()
+        .filter(|one| one.place.is_some())
+        .count();
+    ensure!(placed == REQUESTS, "{placed} of {REQUESTS} requests were placed");
+    let what = "decisions a second, half with a constraint, without the store";
+    Ok([
+        what.to_owned(),
+        format!("{HOSTS} simulated"),
+        format!("{:.0}", placed as f64 / seconds),
+    ])
+}
+
+fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
+    let mut hosts = Hosts::start(berth, count);
+    hosts.join_all();
+    let socket = hosts.path(1, "cluster.sock");
+    for _ in 0..count {
+        run_one(&socket, &[])?;
+    }
+    let mut times = Vec::new();
+    for _ in 0..rounds(30) {
+        let begun = Instant::now();
+        let rows = ask(&socket, "GET", "/containers/json", &Value::Null)?;
+        times.push(begun.elapsed().as_secs_f64() * 1e3);
+        let running = rows
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|row| row["State"] == "running");
+        ensure!(running.count() == usize::from(count), "ps lacks containers");
+    }
+    let leads = |at: &u8| {
+        let answer = hosts.lan.on(*at, || {
+            request(([127, 0, 0, 1], 2379).into(), "GET", "/v2/stats/self", &[], &[])
+        });
+        answer.is_ok_and(|answer| answer.json()["state"] == "StateLeader")
+    };
+    // A gateway answers for a member, and the members are the oldest hosts.
+    let leader = (0..count).find(leads).context("no host leads the store")?;
+    let processes = [leader, count - 1].map(|at| hosts.process(at).id());
+    let before = processes.map(cpu_seconds);
+    let seconds = wished("BERTH_BENCH_SECONDS").unwrap_or(IDLE);
+    std::thread::sleep(Duration::from_secs(seconds));
+    let share = |at: usize| {
+        format!(
+            "{:.1} %",
+            (cpu_seconds(processes[at]) - before[at]) * 100.0 / seconds as f64
+        )
+    };
+    let rows = [
+        (
+            "`ps`, one container on each host",
+            format!("{:.1} ms", median(times)),
+        ),
+        (
+            "idle: share of a processor on the host that leads the store",
+            share(0),
+        ),
+        ("the same on the last host", share(1)),
+    ];
+    Ok(rows
+        .map(|(what, figure)| [what.to_owned(), format!("{count} real"), figure])
+        .into())
+}
