@@ -97,7 +97,7 @@ impl<'a> Group<'a> {
 /// All groups of these containers, the oldest first.
 pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
     let mut members: Vec<Member<'a>> = containers.filter_map(|(id, one)| Member::of(id, one)).collect();
-    members.sort_by_key(|member| member.request.index);
+    members.sort_by_cached_key(|member| member.request.index);
     let named = members.iter().flat_map(|member| &member.facts.needs.ties);
     let named: BTreeSet<&str> = named.filter_map(Tie::container).collect();
     // Each member points to an older one of its group, and the oldest to itself.
@@ -111,11 +111,16 @@ pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Conta
             older[own.max(other)] = own.min(other);
         }
     }
-    let mut groups: BTreeMap<usize, Vec<Member<'a>>> = BTreeMap::new();
+    let mut groups: Vec<Vec<Member<'a>>> = members.iter().map(|member| vec![*member]).collect();
     for (at, member) in members.into_iter().enumerate() {
-        groups.entry(oldest(&mut older, at)).or_default().push(member);
+        let first = oldest(&mut older, at);
+        if first != at {
+            groups[at].clear();
+            groups[first].push(member);
+        }
     }
-    groups.into_values().map(|members| Group { members }).collect()
+    let groups = groups.into_iter().filter(|members| !members.is_empty());
+    groups.map(|members| Group { members }).collect()
 }
 
 fn oldest(older: &mut [usize], mut at: usize) -> usize {

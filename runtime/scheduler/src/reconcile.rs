@@ -13,6 +13,7 @@ use berth_wire::transaction::Transaction;
 
 use crate::documents::{Activity, Facts, Failure, Image, Place, Plan, Report, Request, Tie};
 use crate::keys;
+use crate::ledger::taken;
 use crate::state::{Container, State};
 use crate::writes::Writes;
 
@@ -150,7 +151,7 @@ impl Agent<'_> {
         let nothing = Container::default();
         let container = state.containers.get(id).unwrap_or(&nothing);
         if let Some(copy) = copy.filter(|copy| !self.is_reported(container, copy)) {
-            return self.unknown_copy(id, container, copy);
+            return Some(self.unknown_copy(state, id, container, copy));
         }
         if container.host() == Some(self.host) {
             return self.placed_here(state, local, id, container);
@@ -169,13 +170,17 @@ impl Agent<'_> {
     }
 
     /// A copy without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
-    fn unknown_copy(&self, id: &str, container: &Container, copy: &LocalCopy) -> Option<Step> {
+    fn unknown_copy(&self, state: &State, id: &str, container: &Container, copy: &LocalCopy) -> Step {
         let Some(facts) = &copy.facts else {
-            return Some(Step::Remove);
+            return Step::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.place);
-        if other.is_some_and(|other| other.generation > copy.generation) {
-            return container.is_settled().then_some(Step::Remove);
+        // A later copy wins if it can stand in. One that was made for a restored request has no client to start it.
+        let is_later =
+            other.is_some_and(|other| other.generation > copy.generation && !state.is_lost(&other.host));
+        let is_in_use = container.activity() != Activity::Created || facts.activity == Activity::Created;
+        if is_later && is_in_use && container.is_settled() {
+            return Step::Remove;
         }
         let place = Place {
             host: self.host.to_owned(),
@@ -204,7 +209,7 @@ impl Agent<'_> {
         writes
             .set(keys::container(id, "report"), &report)
             .set(keys::container(id, "request"), &*copy.request);
-        Some(Step::Write(writes.done()))
+        Step::Write(writes.done())
     }
 
     fn placed_here(&self, state: &State, local: &Local, id: &str, container: &Container) -> Option<Step> {
@@ -239,19 +244,23 @@ impl Agent<'_> {
             return self.take(state, id, container).map(Step::Write);
         }
         let Some(facts) = copy.and_then(|copy| copy.facts.as_ref()) else {
-            return self
-                .are_ready(state, local, container, false)
-                .then_some(Step::Make);
+            // A new container waits for none that it names: if that has left, the engine says so and the client hears it.
+            let is_next = container.facts().is_none() || self.are_ready(state, local, container, false);
+            return (is_next && !self.is_in_the_way(state, local, container)).then_some(Step::Make);
         };
         let is_due = is_unstarted && container.plan.as_ref().is_some_and(|plan| plan.starts);
         let mut facts = facts.clone();
         if is_due {
             facts.activity = Activity::Running;
+        } else if is_unstarted && container.activity() == Activity::Ended {
+            // It had ended before it moved, and the scheduler has kept no room for it.
+            facts.activity = Activity::Ended;
         }
         let is_stale_failure = container.failed().is_some() && !is_unstarted;
         if container.is_settled() && container.facts() == Some(&facts) && !is_stale_failure {
             return (is_due && self.are_ready(state, local, container, true)).then_some(Step::Start);
         }
+        // On condition of the last report: one that arrives late would say that a running container was never started.
         let report = Report {
             place: Place::clone(place),
             is_made: true,
@@ -259,7 +268,7 @@ impl Agent<'_> {
         };
         let mut writes = self.writes();
         writes
-            .if_placed(id, container)
+            .if_unchanged(id, container)
             .set(keys::container(id, "report"), &report);
         if is_stale_failure {
             writes.delete(keys::container(id, "failure"));
@@ -289,6 +298,17 @@ impl Agent<'_> {
             facts: container.facts().cloned(),
         };
         Some(writes.set(keys::container(id, "report"), &report).done())
+    }
+
+    /// Whether an evicted copy still has the name or a port of a container: the cluster has given those away already.
+    fn is_in_the_way(&self, state: &State, local: &Local, container: &Container) -> bool {
+        let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
+        let mut copies = evicted.filter_map(|(_, id)| local.copies.get(id)?.facts.as_ref());
+        copies.any(|facts| {
+            let has =
+                |port: &str| facts.needs.reserved.ports.contains(port) || facts.chosen_ports.contains(port);
+            facts.name == container.name() || taken(container).is_some_and(|(_, mut ports)| ports.any(has))
+        })
     }
 
     /// Whether the containers that this one names are made, or also started, as far as they move here with it.

@@ -1,1 +1,6 @@
-//! Decisions on small states.
+//! Small stories of a cluster without delays. `berth-cluster-sim` plays those with races.
+
+mod agents;
+mod cluster;
+mod moves;
+mod placement;

@@ -120,11 +120,15 @@ impl Writes {
     }
 }
 
-/// Asks the cluster for a container.
+/// Asks the cluster for a container. The store refuses this if the id has a request or a refusal already.
 #[must_use]
 pub fn submit(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
-    Writes::default().if_missing(key.clone()).set(key, request).done()
+    let mut writes = Writes::default();
+    writes
+        .if_missing(key.clone())
+        .if_missing(keys::of("refusals", id));
+    writes.set(key, request).done()
 }
 
 /// Takes a request back unless a host has begun with it.

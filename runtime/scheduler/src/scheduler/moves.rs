@@ -19,12 +19,13 @@ use crate::writes::Writes;
 /// Containers of one transaction. The store takes 100 conditions and writes; a container needs seven at most.
 const MOST_MOVED: usize = 13;
 /// Milliseconds after which a host tries again that could not make a container, where no other one fits.
-const RETRY: u64 = 10_000;
+const RETRY: u64 = 5_000;
 
 impl<'a> Round<'a, '_> {
     pub(super) fn see_to_group(&mut self, group: &Group<'a>) {
         let (state, home) = (self.state, group.home());
-        if !group.is_settled() {
+        let is_settled = group.is_settled();
+        if !is_settled {
             self.mark_moving(group);
         }
         if let Some(holder) = self.returned_holder(group) {
@@ -47,7 +48,7 @@ impl<'a> Round<'a, '_> {
         if group.members.iter().any(|member| member.place.host != home) {
             return self.gather(group);
         }
-        if !group.is_settled() {
+        if !is_settled {
             return;
         }
         let order = group
@@ -67,7 +68,7 @@ impl<'a> Round<'a, '_> {
 
     fn demand_of(&self, group: &Group<'a>) -> Demand<'a> {
         Demand::new(
-            &self.ledger,
+            self.ledger(),
             group.members.iter().map(|member| (member.id, member.container)),
         )
     }
@@ -128,9 +129,10 @@ impl<'a> Round<'a, '_> {
 
     /// The containers of a host that an operator has removed went with it.
     fn forget(&mut self, group: &Group<'a>) {
-        for member in &group.members {
+        let home = group.home();
+        for member in group.members.iter().filter(|member| member.place.host == home) {
             let mut writes = self.writes();
-            writes.if_missing(keys::of("hosts", group.home()));
+            writes.if_missing(keys::of("hosts", home));
             self.send(writes.retire(member.id, member.container));
         }
     }
@@ -156,7 +158,7 @@ impl<'a> Round<'a, '_> {
             Check::Images,
             Check::Among("stand-by".to_owned(), standby.collect()),
         ];
-        demand.choose(&self.ledger)
+        demand.choose(self.ledger())
     }
 
     /// The new host of a group could not make or start a member.
@@ -175,14 +177,26 @@ impl<'a> Round<'a, '_> {
         if let Some(host) = choice.host.filter(|_| group.bound().is_none()) {
             return self.relocate(group, host, &choice.reasons);
         }
-        if !self.timers.has_lasted(Timer::Failed(member.place.index), RETRY) {
-            let host = self.state.host_name(&member.place.host);
-            let waits = format!("waits: {host} tries again: {message}");
-            return self.replan(member.id, member.container, |plan| plan.waits = waits);
+        let is_due = self.timers.has_lasted(Timer::Failed(member.place.index), RETRY);
+        // All that have failed try again at once, so that a group does not wait once for each member.
+        for member in &group.members {
+            match member.container.failed() {
+                Some(_) if is_due => self.retry(member),
+                Some(failure) => {
+                    let host = self.state.host_name(&member.place.host);
+                    let waits = format!("waits: {host} tries again: {}", failure.message);
+                    self.replan(member.id, member.container, |plan| plan.waits = waits);
+                }
+                None => {}
+            }
         }
-        // The same place under a new index is a new try.
+    }
+
+    /// The same place under a new index is a new try.
+    fn retry(&mut self, member: &Member<'a>) {
         let mut plan = member.container.planned();
         plan.failed.clear();
+        plan.waits.clear();
         let mut writes = self.writes();
         writes
             .if_placed(member.id, member.container)
@@ -200,8 +214,12 @@ impl<'a> Round<'a, '_> {
         if choice.host.is_none() && group.bound().is_none() {
             choice = self.choose_for(group, Vec::new());
         }
-        if let Some(host) = choice.host {
-            self.relocate(group, host, &choice.reasons);
+        match choice.host {
+            Some(host) => self.relocate(group, host, &choice.reasons),
+            None => self.wait(
+                group,
+                &format!("waits to be on one host with its group: {}", choice.refusal()),
+            ),
         }
     }
 
@@ -217,13 +235,16 @@ impl<'a> Round<'a, '_> {
             }
             .to_owned()
         });
+        if let Some(stays) = group.bound().or(idle) {
+            self.drop_orders(group);
+            return self.rest(group, &stays);
+        }
         let mut musts = vec![Check::Outside("another host".to_owned(), vec![home])];
         musts.extend(to.map(|to| Check::Among("the host that was asked for".to_owned(), vec![to])));
         let mut choice = self.choose_for(group, musts);
-        let stays = group.bound().or(idle);
-        let Some(host) = choice.host.filter(|_| stays.is_none()) else {
+        let Some(host) = choice.host else {
             self.drop_orders(group);
-            return self.rest(group, &stays.unwrap_or_else(|| choice.refusal()));
+            return self.rest(group, &choice.refusal());
         };
         self.mark_moving(group);
         if !group
@@ -250,7 +271,7 @@ impl<'a> Round<'a, '_> {
     /// The host of a group is making a container that will belong to it.
     fn has_newcomer(&self, group: &Group<'a>) -> bool {
         let residents = self
-            .ledger
+            .ledger()
             .account(group.home())
             .into_iter()
             .flat_map(|account| &account.residents);
@@ -295,16 +316,25 @@ impl<'a> Round<'a, '_> {
         {
             known
         } else {
-            let mut demand = self.demand_of(group);
-            demand.musts.push(Check::Outside(String::new(), vec![home]));
-            demand.is_standby = true;
-            let host = demand.choose(&self.ledger).host.unwrap_or_default();
-            if let Some(account) = self.ledger.account_mut(host) {
-                account.standing_by += group.members.len();
-            }
-            host
+            self.find_standby(group).unwrap_or_default()
         };
         self.settle_plans(group, standby, "", stays);
+    }
+
+    fn find_standby(&mut self, group: &Group<'a>) -> Option<&'a str> {
+        let place = group.first().place.index;
+        self.timers.may_search(place, self.state).then_some(())?;
+        let mut demand = self.demand_of(group);
+        demand
+            .musts
+            .push(Check::Outside(String::new(), vec![group.home()]));
+        demand.is_standby = true;
+        let Some(host) = demand.choose(self.ledger()).host else {
+            self.timers.found_no_standby(place);
+            return None;
+        };
+        self.ledger_mut().account_mut(host)?.standing_by += group.members.len();
+        Some(host)
     }
 
     fn settle_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
@@ -353,7 +383,7 @@ impl<'a> Round<'a, '_> {
             let mut writes = self.writes_to(host);
             for member in members {
                 let chosen = Check::Ports(member.facts.chosen_ports.iter().map(String::as_str).collect());
-                let account = self.ledger.account(host);
+                let account = self.ledger().account(host);
                 let plan = Plan {
                     reasons: reasons.to_vec(),
                     starts: if is_failover {
@@ -361,11 +391,11 @@ impl<'a> Round<'a, '_> {
                     } else {
                         member.is_handed_over()
                     },
-                    keeps_ports: account.is_some_and(|account| demand.holds(&chosen, &self.ledger, account)),
+                    keeps_ports: account.is_some_and(|account| demand.holds(&chosen, self.ledger(), account)),
                     ..Plan::default()
                 };
                 self.write_move(&mut writes, member, host, plan);
-                self.ledger.add(host, member.id, member.container);
+                self.ledger_mut().add(host, member.id, member.container);
             }
             self.send(&mut writes);
         }

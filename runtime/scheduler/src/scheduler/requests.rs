@@ -85,7 +85,7 @@ impl<'a> Round<'a, '_> {
                 None => None,
             };
             if let Some(host) = host {
-                self.ledger.add(host, one.id, one.container);
+                self.ledger_mut().add(host, one.id, one.container);
                 note_user(&mut users, one.id, one.container, host);
             }
         }
@@ -136,13 +136,13 @@ impl<'a> Round<'a, '_> {
         if is_free && status >= SERVER_ERROR {
             let mut demand = self.demand(one, users)?;
             let accounts = self
-                .ledger
+                .ledger()
                 .accounts
                 .iter()
                 .map(|account| account.host.id.as_str());
             let failed = accounts.filter(|host| plan.failed.contains_key(*host)).collect();
             demand.musts.push(Check::Outside(why.clone(), failed));
-            let choice = demand.choose(&self.ledger);
+            let choice = demand.choose(self.ledger());
             if let Some(host) = choice.host {
                 plan.reasons = choice.reasons;
                 return Some(self.write_place(one, host, &plan));
@@ -162,7 +162,7 @@ impl<'a> Round<'a, '_> {
             self.replan(one.id, one.container, |plan| waits.clone_into(&mut plan.waits));
             return None;
         };
-        let choice = demand.choose(&self.ledger);
+        let choice = demand.choose(self.ledger());
         let Some(host) = choice.host else {
             if !choice.may_change || self.timers.has_lasted(Timer::Unfit(one.request.index), GRACE) {
                 self.refuse(one, CONFLICT, choice.refusal());
@@ -178,7 +178,7 @@ impl<'a> Round<'a, '_> {
 
     /// What a request wants of a host; none while containers move that it has to be with.
     fn demand(&self, one: Waiting<'a>, users: &Users<'a>) -> Option<Demand<'a>> {
-        let mut demand = Demand::new(&self.ledger, [(one.id, one.container)].into_iter());
+        let mut demand = Demand::new(self.ledger(), [(one.id, one.container)].into_iter());
         for pin in &one.request.value.pins {
             let found = self.users_of(pin, users);
             if found.iter().any(|(id, _)| self.moving.contains(id)) {

@@ -1,5 +1,6 @@
 //! One look at the whole state: first the groups that have to move, then the new requests.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use berth_wire::transaction::Transaction;
@@ -19,7 +20,8 @@ const MOST_TRANSACTIONS: usize = 1_000;
 #[derive(Debug)]
 pub(super) struct Round<'a, 't> {
     pub(super) state: &'a State,
-    pub(super) ledger: Ledger<'a>,
+    /// It is the dearest part of a round, and one without work does not need it.
+    ledger: OnceCell<Ledger<'a>>,
     pub(super) timers: &'t mut Timers,
     pub(super) losses: Losses,
     /// Containers that are on their way to another host, or are about to be.
@@ -38,7 +40,7 @@ impl<'a, 't> Round<'a, 't> {
         });
         Self {
             state,
-            ledger: Ledger::of(state),
+            ledger: OnceCell::new(),
             timers,
             losses,
             moving: BTreeSet::new(),
@@ -58,6 +60,15 @@ impl<'a, 't> Round<'a, 't> {
         self.see_to_requests();
         self.transactions.truncate(MOST_TRANSACTIONS);
         self.transactions
+    }
+
+    pub(super) fn ledger(&self) -> &Ledger<'a> {
+        self.ledger.get_or_init(|| Ledger::of(self.state))
+    }
+
+    pub(super) fn ledger_mut(&mut self) -> &mut Ledger<'a> {
+        self.ledger();
+        self.ledger.get_mut().expect("it was made just now")
     }
 
     pub(super) fn is_full(&self) -> bool {

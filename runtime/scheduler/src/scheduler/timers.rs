@@ -8,6 +8,8 @@ use crate::state::State;
 const SETTLING: u64 = 250;
 /// Milliseconds for which nothing moves after more than half of the hosts have vanished.
 const MASS_LOSS: u64 = 60_000;
+/// Milliseconds between two searches for a stand-by that was not found: each asks every host, and many groups never have one.
+const SEARCH: u64 = 2_000;
 
 /// What is timed. The numbers are indexes of the store, which tell one case from the next.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +44,9 @@ pub(super) struct Timers {
     before: BTreeMap<Timer, u64>,
     running: BTreeMap<Timer, u64>,
     due: Option<u64>,
+    /// The places for which no stand-by was found, since this time and version of the state.
+    without_standby: BTreeSet<u64>,
+    searched: (u64, u64),
 }
 
 impl Timers {
@@ -64,9 +69,31 @@ impl Timers {
         let since = self.before.get(&timer).copied().unwrap_or(self.now);
         let end = *self.running.entry(timer).or_insert(since) + span;
         if self.now < end {
-            self.due = Some(self.due.map_or(end, |due| due.min(end)));
+            self.wake_at(end);
         }
         self.now >= end
+    }
+
+    fn wake_at(&mut self, time: u64) {
+        self.due = Some(self.due.map_or(time, |due| due.min(time)));
+    }
+
+    /// Whether to search a stand-by for the place of this index now. If not, a round follows when it is time.
+    pub(super) fn may_search(&mut self, place: u64, state: &State) -> bool {
+        if self.now >= self.searched.0 + SEARCH {
+            self.without_standby.clear();
+            self.searched = (self.now, state.version);
+        }
+        let (since, version) = self.searched;
+        let is_known = self.without_standby.contains(&place);
+        if is_known && version != state.version {
+            self.wake_at(since + SEARCH);
+        }
+        !is_known
+    }
+
+    pub(super) fn found_no_standby(&mut self, place: u64) {
+        self.without_standby.insert(place);
     }
 
     /// Every host times the losses, so that one that becomes the scheduler knows how old they are.

@@ -1,0 +1,123 @@
+//! What agents do with a store that is late, silent or restored, and who schedules.
+
+use super::cluster::{Cluster, LEASE, named, on};
+use crate::{Activity, Agent, Place, Scheduler, Step, is_superseded, keys, may_run, retire, submit};
+
+#[test]
+fn a_container_that_a_client_has_removed_is_forgotten() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.run(&named("web"));
+    let copies = &mut cluster.locals.get_mut("a").unwrap().copies;
+    copies.get_mut("web").unwrap().facts = None;
+    cluster.wait(0);
+    assert!(cluster.state.containers.is_empty() && cluster.locals["a"].copies.is_empty());
+}
+
+#[test]
+fn a_report_that_arrives_twice_does_not_replace_a_later_one() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.run(&named("web"));
+    cluster.facts("a", "web").activity = Activity::Ended;
+    let Some((_, Step::Write(report))) = cluster.next_steps("a").pop() else {
+        panic!("no report");
+    };
+    assert!(cluster.write(&report));
+    cluster.facts("a", "web").activity = Activity::Running;
+    cluster.wait(0);
+    assert!(!cluster.write(&report));
+}
+
+#[test]
+fn a_copy_may_run_after_a_reboot_only_on_the_word_of_a_current_state() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.run(&named("web"));
+    let agent = |lease| Agent { host: "a", lease };
+    let copy = Place {
+        host: "a".to_owned(),
+        generation: 1,
+    };
+    assert!(may_run(&cluster.state, agent(LEASE), "web", 1));
+    assert!(!may_run(&cluster.state, agent("of a new process"), "web", 1));
+    assert!(!is_superseded(&cluster.state, "web", &copy));
+    cluster.lose(&["a"]);
+    cluster.revive("a");
+    assert!(!may_run(&cluster.state, agent(LEASE), "web", 1));
+    assert!(is_superseded(&cluster.state, "web", &copy));
+}
+
+#[test]
+fn a_host_removes_an_evicted_copy_before_it_makes_another_of_that_name() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.run_as("old", &named("web"));
+    cluster.stalled.insert("a");
+    assert!(cluster.write(&retire("old", &cluster.state.containers["old"])));
+    cluster.write(&submit("new", &named("web")));
+    cluster.wait(0);
+    let Some((_, Step::Write(take))) = cluster.next_steps("a").into_iter().next() else {
+        panic!("no take");
+    };
+    cluster.write(&take);
+    assert_eq!(cluster.next_steps("a"), [("old".to_owned(), Step::Remove)]);
+    cluster.stalled.clear();
+    cluster.wait(0);
+    assert_eq!(cluster.steps, ["a Remove old", "a Make new"]);
+}
+
+#[test]
+fn a_host_claims_what_a_restored_backup_does_not_know() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    let restore = cluster.backup();
+    cluster.run(&on("web", "b"));
+    restore(&mut cluster);
+    cluster.wait(0);
+    assert_eq!(
+        cluster.row("web").reasons,
+        ["its host had it when the store did not"]
+    );
+    assert_eq!((cluster.running("web"), cluster.steps.len()), (vec!["b"], 0));
+}
+
+#[test]
+fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.write(&submit("web", &named("web")));
+    let restore = cluster.backup();
+    cluster.wait(0);
+    cluster.facts("a", "web").activity = Activity::Running;
+    restore(&mut cluster);
+    cluster.stalled.insert("a");
+    cluster.wait(0);
+    cluster.wait(2_000);
+    assert_eq!(cluster.row("web").host, "b");
+    cluster.stalled.clear();
+    cluster.wait(0);
+    assert_eq!(cluster.steps, ["a Make web", "b Make web", "b Remove web"]);
+    assert_eq!(cluster.row("web").host, "a");
+}
+
+#[test]
+fn a_scheduler_in_doubt_begins_a_term_in_which_its_last_writes_are_void() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.write(&submit("web", &named("web")));
+    let mut scheduler = Scheduler::new("a", LEASE);
+    let doubtful = scheduler.decide(&cluster.state, 0);
+    scheduler.doubt();
+    assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
+    assert!(!cluster.write(&doubtful[0]));
+    assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
+    assert_eq!(cluster.row("web").host, "a");
+}
+
+#[test]
+fn hosts_take_turns_to_follow_a_lost_scheduler() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let (mut first, mut second) = (Scheduler::new("a", LEASE), Scheduler::new("b", LEASE));
+    assert_eq!(first.decide(&cluster.state, 0), []);
+    cluster.put(&keys::of("leases", "c"), None);
+    assert_eq!(first.decide(&cluster.state, 0).len(), 1);
+    assert_eq!(second.decide(&cluster.state, 0), []);
+    assert_eq!(second.decide(&cluster.state, 499), []);
+    assert_eq!(second.next_look(), Some(500));
+    assert!(cluster.write(&second.decide(&cluster.state, 500)[0]));
+    assert_eq!(cluster.state.scheduler.unwrap().host, "b");
+}

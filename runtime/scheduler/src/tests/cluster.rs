@@ -1,0 +1,331 @@
+//! A cluster for tests: a store without time, one scheduler, and engines that do at once what their agents say.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, PlacementRow};
+use berth_wire::transaction::{Transaction, Write};
+use serde::Serialize;
+
+use crate::writes::text;
+use crate::{
+    Activity, Agent, Facts, Failure, Local, LocalCopy, Pin, Request, Rule, Scheduler, State, Step, Tie,
+    explain, keys, submit,
+};
+
+pub(super) const GIB: u64 = 1 << 30;
+/// The value of every lease.
+pub(super) const LEASE: &str = "1";
+
+pub(super) struct Cluster {
+    pub(super) state: State,
+    keys: BTreeMap<String, (String, u64)>,
+    scheduler: Scheduler,
+    now: u64,
+    pub(super) locals: BTreeMap<String, Local>,
+    /// Hosts whose agents do nothing, though they may have a lease.
+    pub(super) stalled: BTreeSet<&'static str>,
+    /// Hosts whose engines create nothing, with the status of their answer.
+    pub(super) broken: BTreeMap<&'static str, u16>,
+    /// What the engines did, as `a Start web`.
+    pub(super) steps: Vec<String>,
+}
+
+/// A request whose container has its name as its id.
+pub(super) fn named(name: &str) -> Request {
+    let mut request = Request {
+        name: name.to_owned(),
+        service: name.to_owned(),
+        ..Request::default()
+    };
+    request.image.id = "sha256:1".to_owned();
+    request
+}
+
+pub(super) fn with(name: &str, change: impl FnOnce(&mut Request)) -> Request {
+    let mut request = named(name);
+    change(&mut request);
+    request
+}
+
+pub(super) fn rule(text: &str) -> Rule {
+    Rule::parse(text).unwrap()
+}
+
+/// A request that wishes for a host, and may leave it.
+pub(super) fn on(name: &str, host: &str) -> Request {
+    with(name, |request| {
+        request.constraints.push(rule(&format!("node==~{host}")))
+    })
+}
+
+/// A request for a container in a network that a host has, and that nothing may be using yet.
+pub(super) fn in_network(name: &str, host: &str) -> Request {
+    with(name, |request| {
+        let tie = Tie::Network("net".to_owned());
+        request.needs.ties.insert(tie.clone());
+        request.pins.push(Pin {
+            tie,
+            words: "network net".to_owned(),
+            hosts: vec![host.to_owned()],
+            is_soft: true,
+        });
+    })
+}
+
+impl Cluster {
+    /// Hosts with 4 GiB and 2 processors, whose ids are their names. The last one schedules.
+    pub(super) fn of(hosts: &[&str]) -> Self {
+        let last = hosts[hosts.len() - 1];
+        let mut cluster = Self {
+            state: State::default(),
+            keys: BTreeMap::new(),
+            scheduler: Scheduler::new(last, LEASE),
+            now: 0,
+            locals: BTreeMap::new(),
+            stalled: BTreeSet::new(),
+            broken: BTreeMap::new(),
+            steps: Vec::new(),
+        };
+        for host in hosts {
+            cluster.describe(host, |_| {});
+            cluster.revive(host);
+            cluster.locals.insert((*host).to_owned(), Local::default());
+        }
+        cluster.wait(0);
+        cluster.wait(5_000);
+        cluster
+    }
+
+    pub(super) fn put(&mut self, key: &str, value: Option<&str>) {
+        let index = self.state.index + 1;
+        if let Some(value) = value {
+            self.keys.insert(key.to_owned(), (value.to_owned(), index));
+        } else {
+            let below = format!("{key}/");
+            self.keys
+                .retain(|other, _| other != key && !other.starts_with(&below));
+        }
+        self.state.apply(key, value, index);
+    }
+
+    pub(super) fn set(&mut self, key: &str, document: &impl Serialize) {
+        self.put(key, Some(&text(document)));
+    }
+
+    /// Whether the store takes it.
+    pub(super) fn write(&mut self, transaction: &Transaction) -> bool {
+        assert!(transaction.conditions.len() + transaction.writes.len() <= 100);
+        let holds = transaction
+            .conditions
+            .iter()
+            .all(|wanted| match self.keys.get(&wanted.key) {
+                Some((value, index)) => {
+                    wanted.prev_exist != Some(false)
+                        && wanted.prev_index.is_none_or(|wanted| wanted == *index)
+                        && wanted.prev_value.as_ref().is_none_or(|wanted| wanted == value)
+                }
+                None => wanted.prev_exist == Some(false),
+            });
+        for write in transaction.writes.iter().filter(|_| holds) {
+            match write {
+                Write::Set(set) => self.put(&set.key, Some(&set.value)),
+                Write::Delete(delete) => self.put(&delete.key, None),
+            }
+        }
+        holds
+    }
+
+    pub(super) fn describe(&mut self, host: &str, change: impl FnOnce(&mut HostDocument)) {
+        let mut document = HostDocument {
+            id: host.to_owned(),
+            name: host.to_owned(),
+            cpus: 2,
+            memory: 4 * GIB,
+            takes_containers: true,
+            ..HostDocument::default()
+        };
+        change(&mut document);
+        self.set(&keys::of("hosts", host), &document);
+    }
+
+    pub(super) fn label(&mut self, host: &str, name: &str, value: &str) {
+        self.describe(host, |host| {
+            host.labels = [(name.to_owned(), value.to_owned())].into()
+        });
+    }
+
+    pub(super) fn publish(&mut self, host: &str, change: impl FnOnce(&mut HostStatus)) {
+        let mut status = self
+            .state
+            .status
+            .get(host)
+            .map(|status| HostStatus::clone(status))
+            .unwrap_or_default();
+        change(&mut status);
+        self.set(&keys::of("status", host), &status);
+    }
+
+    pub(super) fn make(&mut self, host: &str, availability: Availability) {
+        let settings = HostSettings {
+            availability,
+            ..HostSettings::default()
+        };
+        self.set(&keys::of("settings", host), &settings);
+    }
+
+    /// Ends the leases of hosts, and lets a second pass.
+    pub(super) fn lose(&mut self, hosts: &[&str]) {
+        for host in hosts {
+            self.put(&keys::of("leases", host), None);
+        }
+        self.wait(0);
+        self.wait(1_000);
+    }
+
+    pub(super) fn revive(&mut self, host: &str) {
+        self.put(&keys::of("leases", host), Some(LEASE));
+    }
+
+    pub(super) fn decide(&mut self) -> Vec<Transaction> {
+        self.scheduler.decide(&self.state, self.now)
+    }
+
+    pub(super) fn next_steps(&self, host: &str) -> Vec<(String, Step)> {
+        Agent { host, lease: LEASE }.reconcile(&self.state, &self.locals[host])
+    }
+
+    /// Lets milliseconds pass, and then everybody act until nobody has anything to do.
+    pub(super) fn wait(&mut self, span: u64) {
+        self.now += span;
+        for _ in 0..200 {
+            let transactions = self.decide();
+            let mut is_idle = transactions.is_empty();
+            for transaction in transactions {
+                self.write(&transaction);
+            }
+            for host in self.locals.keys().cloned().collect::<Vec<_>>() {
+                if !self.state.is_lost(&host) && !self.stalled.contains(host.as_str()) {
+                    is_idle &= !self.act(&host);
+                }
+            }
+            if is_idle {
+                return;
+            }
+        }
+        panic!("the cluster does not come to rest");
+    }
+
+    /// One step for each container of a host; false if there was none.
+    pub(super) fn act(&mut self, host: &str) -> bool {
+        let steps = self.next_steps(host);
+        for (id, step) in &steps {
+            match step {
+                Step::Write(transaction) => _ = self.write(transaction),
+                Step::Fetch | Step::Prefetch(_) => self.fetch(host, id),
+                Step::Make => self.create(host, id),
+                Step::Start => self.facts(host, id).activity = Activity::Running,
+                Step::Remove => drop(self.locals.get_mut(host).unwrap().copies.remove(id)),
+            }
+            if matches!(step, Step::Make | Step::Start | Step::Remove) {
+                self.steps.push(format!("{host} {step:?} {id}"));
+            }
+        }
+        !steps.is_empty()
+    }
+
+    fn fetch(&mut self, host: &str, id: &str) {
+        let image = self.state.containers[id]
+            .request
+            .as_ref()
+            .unwrap()
+            .image
+            .id
+            .clone();
+        self.locals.get_mut(host).unwrap().images.insert(image.clone());
+        self.publish(host, |status| {
+            drop(status.inventory.images.insert(image, Vec::new()))
+        });
+    }
+
+    fn create(&mut self, host: &str, id: &str) {
+        let container = &self.state.containers[id];
+        let (request, place) = (
+            container.request.as_ref().unwrap(),
+            container.place.as_ref().unwrap(),
+        );
+        let local = self.locals.get_mut(host).unwrap();
+        if let Some(&status) = self.broken.get(host) {
+            let message = format!("{host} is broken");
+            let place = place.index;
+            local.failures.insert(
+                id.to_owned(),
+                Failure {
+                    place,
+                    status,
+                    message,
+                },
+            );
+            return;
+        }
+        let facts = Facts {
+            name: request.name.clone(),
+            restarts: true,
+            needs: request.needs.clone(),
+            ..Facts::default()
+        };
+        let copy = LocalCopy {
+            generation: place.generation,
+            request: Arc::clone(&request.value),
+            facts: Some(facts),
+        };
+        local.copies.insert(id.to_owned(), copy);
+    }
+
+    pub(super) fn facts(&mut self, host: &str, id: &str) -> &mut Facts {
+        let copy = self.locals.get_mut(host).unwrap().copies.get_mut(id).unwrap();
+        copy.facts.as_mut().unwrap()
+    }
+
+    /// `docker run` with a restart policy. Returns the host, or the words of the refusal.
+    pub(super) fn run(&mut self, request: &Request) -> String {
+        self.run_as(&request.name, request)
+    }
+
+    pub(super) fn run_as(&mut self, id: &str, request: &Request) -> String {
+        assert!(self.write(&submit(id, request)));
+        self.wait(0);
+        self.wait(1_000);
+        if let Some(refusal) = self.state.refusals.get(id) {
+            return refusal.message.clone();
+        }
+        let host = self.row(id).host;
+        self.facts(&host, id).activity = Activity::Running;
+        self.wait(0);
+        self.steps.clear();
+        host
+    }
+
+    pub(super) fn row(&self, id: &str) -> PlacementRow {
+        explain(&self.state).into_iter().find(|row| row.id == id).unwrap()
+    }
+
+    /// The hosts on which a container runs.
+    pub(super) fn running(&self, id: &str) -> Vec<&str> {
+        let activity = |local: &Local| Some(local.copies.get(id)?.facts.as_ref()?.activity);
+        let hosts = self
+            .locals
+            .iter()
+            .filter(|(_, local)| activity(local) == Some(Activity::Running));
+        hosts.map(|(host, _)| host.as_str()).collect()
+    }
+
+    /// The store as it is now.
+    pub(super) fn backup(&self) -> impl FnOnce(&mut Self) + use<> {
+        let (keys, mut state) = (self.keys.clone(), self.state.clone());
+        move |cluster| {
+            (state.version, state.index) = (cluster.state.version + 1, cluster.state.index);
+            (cluster.keys, cluster.state) = (keys, state);
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Which host gets a new container, and the words for those that do not.
+
+use berth_wire::cluster::{Availability, Strategy};
+use serde_json::json;
+
+use super::cluster::{Cluster, GIB, in_network, named, on, rule, with};
+use crate::{
+    AWAY, Activity, Pin, Refusal, Request, Tie, explain_refusal, keys, reserved_by_host, submit, withdraw,
+};
+
+fn copy(name: &str) -> Request {
+    with(name, |request| {
+        request.service = "web".to_owned();
+        request.needs.reserved.memory = GIB;
+    })
+}
+
+fn with_port(name: &str) -> Request {
+    with(name, |request| {
+        request.needs.reserved.ports = ["80/tcp".to_owned()].into()
+    })
+}
+
+#[test]
+fn spread_takes_the_host_with_the_fewest_copies_and_then_the_emptiest() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    assert_eq!(
+        cluster.run(&with("big", |big| big.needs.reserved.memory = 3 * GIB)),
+        "a"
+    );
+    assert_eq!(
+        ["1", "2", "3"].map(|name| cluster.run(&copy(name))),
+        ["b", "c", "a"]
+    );
+    assert_eq!(cluster.row("1").reasons, ["spread: b of a, b, c"]);
+    assert_eq!(reserved_by_host(&cluster.state)["a"], (4 * GIB, 0));
+}
+
+#[test]
+fn binpack_fills_one_host_before_the_next() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.set(&keys::strategy(), &Strategy::Binpack);
+    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&copy(name)));
+    assert_eq!(hosts, ["a", "a", "a", "a", "b"]);
+    assert_eq!(cluster.row("5").reasons, ["1 GiB free: not a"]);
+}
+
+#[test]
+fn of_equal_hosts_the_one_that_was_asked_gets_it() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    assert_eq!(cluster.run(&with("web", |web| web.asked = "b".to_owned())), "b");
+}
+
+#[test]
+fn each_filter_takes_a_host_out_and_says_why() {
+    type Change = fn(&mut Cluster, &mut Request);
+    let cases: [(&str, Change); 11] = [
+        ("answers", |cluster, _| cluster.lose(&["a"])),
+        ("answers", |cluster, _| {
+            cluster.put(&keys::of("leases", "a"), Some(AWAY))
+        }),
+        ("neither drained nor paused", |cluster, _| {
+            cluster.make("a", Availability::Pause)
+        }),
+        ("a version of berth that takes containers", |cluster, _| {
+            cluster.describe("a", |host| host.takes_containers = false);
+        }),
+        ("architecture amd64", |cluster, request| {
+            cluster.describe("a", |host| {
+                host.facts = [("architecture".to_owned(), "arm64".to_owned())].into()
+            });
+            request.image.architecture = "amd64".to_owned();
+        }),
+        ("storage==ssd", |cluster, request| {
+            cluster.label("b", "Storage", "ssd");
+            request.constraints.push(rule("storage==ssd"));
+        }),
+        ("node.hostname!=a", |_, request| {
+            request.constraints.push(rule("node.hostname!=a"))
+        }),
+        ("512 MiB free", |cluster, request| {
+            cluster.publish("a", |status| status.inventory.reserved.memory = 4 * GIB);
+            request.needs.reserved.memory = GIB / 2;
+        }),
+        ("1.5 CPUs free", |cluster, request| {
+            cluster.describe("a", |host| host.cpus = 1);
+            request.needs.reserved.nano_cpus = 1_500_000_000;
+        }),
+        ("port 80/tcp free", |cluster, request| {
+            *request = with_port("web");
+            cluster.publish("a", |status| {
+                status.inventory.reserved = request.needs.reserved.clone()
+            });
+        }),
+        ("a free container slot", |cluster, _| {
+            cluster.label("a", "containerslots", "0")
+        }),
+    ];
+    for (words, change) in cases {
+        let (mut cluster, mut request) = (Cluster::of(&["a", "b"]), named("web"));
+        change(&mut cluster, &mut request);
+        assert_eq!(cluster.run(&request), "b", "{words}");
+        assert_eq!(cluster.row("web").reasons, [format!("{words}: not a")]);
+    }
+}
+
+#[test]
+fn what_fits_nowhere_is_refused_with_every_reason() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.label("c", "storage", "ssd");
+    let words = "no host fits: storage==ssd: not a, b; 5 GiB free: not c";
+    let db = with("db", |db| {
+        db.constraints.push(rule("storage==ssd"));
+        db.needs.reserved.memory = 5 * GIB;
+    });
+    assert_eq!(cluster.run(&db), words);
+    assert_eq!(explain_refusal(&cluster.state, "db").unwrap().refusal, words);
+    assert!(cluster.state.containers.is_empty());
+    assert!(
+        !cluster.write(&submit("db", &db)),
+        "a request that comes twice is answered once"
+    );
+}
+
+#[test]
+fn a_soft_rule_counts_as_long_as_a_host_fits_it() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    assert_eq!(cluster.run(&on("1", "b")), "b");
+    assert_eq!(cluster.run(&on("2", "b")), "b");
+    assert_eq!(cluster.run(&on("3", "nowhere")), "a");
+}
+
+#[test]
+fn affinities_look_at_names_labels_and_images() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut db = on("db", "b");
+    db.create = json!({"Labels": {"role": "db"}});
+    cluster.run(&db);
+    let redis = ("sha256:2".to_owned(), vec!["redis:7".to_owned()]);
+    cluster.publish("c", |status| status.inventory.images.extend([redis]));
+    for (name, text, outcome) in [
+        ("1", "container==db", "b"),
+        ("2", "role==d*", "b"),
+        ("3", "image==redis", "c"),
+        ("4", "container!=/^(db|3)$/", "a"),
+        (
+            "5",
+            "container==none",
+            "no host fits: affinity container==none: not a, b, c",
+        ),
+    ] {
+        assert_eq!(
+            cluster.run(&with(name, |one| one.affinities.push(rule(text)))),
+            outcome
+        );
+    }
+}
+
+#[test]
+fn a_volume_with_data_pins_a_container_to_its_host() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    let pinned = |name| {
+        with(name, |request| {
+            request.pins.push(Pin {
+                tie: Tie::Volume("data".to_owned()),
+                words: "volume data".to_owned(),
+                hosts: vec!["b".to_owned()],
+                is_soft: false,
+            });
+        })
+    };
+    assert_eq!(cluster.run(&pinned("1")), "b");
+    cluster.make("b", Availability::Pause);
+    assert_eq!(
+        cluster.run(&pinned("2")),
+        "no host fits: volume data: not a; neither drained nor paused: not b"
+    );
+}
+
+#[test]
+fn requests_of_one_round_follow_the_first_user_of_their_network() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    for (name, seen) in [("1", "b"), ("2", "a"), ("3", "c")] {
+        cluster.write(&submit(name, &in_network(name, seen)));
+    }
+    cluster.wait(0);
+    assert_eq!(["1", "2", "3"].map(|id| cluster.row(id).host), ["b"; 3]);
+}
+
+#[test]
+fn a_port_is_free_for_the_successor_in_a_compose_slot_and_when_its_holder_has_ended() {
+    let mut cluster = Cluster::of(&["a"]);
+    let in_slot = |name| Request {
+        slot: "shop/web/1".to_owned(),
+        ..with_port(name)
+    };
+    assert_eq!(cluster.run(&in_slot("old")), "a");
+    assert_eq!(
+        cluster.run(&with_port("other")),
+        "no host fits: port 80/tcp free: not a"
+    );
+    assert_eq!(cluster.run(&in_slot("new")), "a");
+    for id in ["old", "new"] {
+        cluster.facts("a", id).activity = Activity::Ended;
+    }
+    assert_eq!(cluster.run(&with_port("later")), "a");
+}
+
+#[test]
+fn a_name_is_given_once() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.write(&submit("first", &named("web")));
+    assert_eq!(
+        cluster.run_as("second", &named("web")),
+        Refusal::name_in_use("web", "first")
+    );
+    cluster.put(&keys::of("names", "db"), Some("first"));
+    assert!(cluster.run(&named("db")).contains("is being renamed"));
+}
+
+#[test]
+fn a_host_that_fails_is_passed_over_unless_every_host_would_say_the_same() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.broken.insert("a", 500);
+    assert_eq!(cluster.run(&named("1")), "b");
+    assert_eq!(cluster.row("1").reasons, ["a is broken: not a"]);
+    cluster.broken.insert("a", 400);
+    assert_eq!(cluster.run(&named("2")), "a is broken");
+    assert_eq!(cluster.state.refusals["2"].status, 400);
+}
+
+#[test]
+fn a_host_that_does_not_take_a_request_is_passed_over() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.stalled.insert("a");
+    cluster.write(&submit("web", &named("web")));
+    cluster.wait(0);
+    assert_eq!(cluster.row("web").host, "a");
+    cluster.wait(2_000);
+    assert_eq!(cluster.steps, ["b Make web"]);
+    assert!(!cluster.write(&withdraw("web")), "a host has begun with it");
+}
+
+#[test]
+fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
+    let names: Vec<String> = (0..100).map(|number| format!("h{number}")).collect();
+    let mut cluster = Cluster::of(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    for number in 0..1_000 {
+        let request = with(&format!("c{number}"), |request| request.needs.reserved.memory = 1);
+        cluster.write(&submit(&request.name, &request));
+    }
+    for transaction in cluster.decide() {
+        assert!(cluster.write(&transaction));
+    }
+    assert!(
+        reserved_by_host(&cluster.state)
+            .values()
+            .all(|reserved| *reserved == (10, 0))
+    );
+    assert!(cluster.row("c0").reasons[0].ends_with("and 92 more"));
+    assert_eq!(cluster.decide(), []);
+}
