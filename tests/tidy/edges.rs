@@ -56,6 +56,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("berth-scheduler", &["berth-wire"]),
     (
+        "berth-cluster-sim",
+        &["berth-scheduler", "berth-store", "berth-wire"],
+    ),
+    (
         "berth-cluster",
         &[
             "berth-discovery",

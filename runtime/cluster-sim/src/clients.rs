@@ -1,0 +1,305 @@
+//! Clients and operators: they run, stop and remove containers, and drain and rebalance hosts.
+
+use std::rc::Rc;
+
+use berth_scheduler::{
+    Pin, Request, Reschedule, Rule, State, Tie, keys, order, rebalance, retire, submit, withdraw,
+};
+use berth_wire::cluster::{Availability, HostSettings};
+use berth_wire::transaction::Write;
+
+use crate::network::Purpose;
+use crate::process::plainly;
+use crate::world::{Event, GIB, World, number_of};
+
+/// Milliseconds after which a client takes its request back.
+const PATIENCE: u64 = 5_000;
+
+/// What a client has asked for, and what it may expect by now.
+#[derive(Debug, Default)]
+pub(crate) struct Wish {
+    pub(crate) restarts: bool,
+    /// The value of the label `disk` that its host must have.
+    pub(crate) disk: Option<&'static str>,
+    /// No other container with this mark may be on its host.
+    pub(crate) is_apart: bool,
+    /// The store has taken the request.
+    pub(crate) is_accepted: bool,
+    /// The store has heard that it runs, and nothing that may end it has happened since.
+    pub(crate) must_run: bool,
+    /// A client has stopped it.
+    pub(crate) is_stopped: bool,
+    /// A client has removed it, or it may have gone with its host or with a backup.
+    pub(crate) may_be_gone: bool,
+    asked: usize,
+    since: u64,
+}
+
+fn rule(text: &str) -> Rule {
+    Rule::parse(text).expect("a rule")
+}
+
+impl World {
+    /// A host that a client can talk to.
+    pub(crate) fn some_host(&mut self) -> Option<usize> {
+        let host = self.rng.usize(..self.hosts.len());
+        self.is_up(host).then_some(host)
+    }
+
+    fn is_up(&self, host: usize) -> bool {
+        self.hosts[host].process.is_some() && self.now >= self.hosts[host].paused_until
+    }
+
+    pub(crate) fn load(&mut self) {
+        let is_first = self.wishes.is_empty();
+        if is_first && self.climate.has_backups {
+            let delay = self.rng.u64(..1_000);
+            self.after(delay, Event::Backup);
+        }
+        let actions = if is_first {
+            self.climate.first_containers
+        } else {
+            self.climate.burst
+        };
+        for _ in 0..actions {
+            let Some(host) = self.some_host() else {
+                continue;
+            };
+            let state = Rc::clone(&self.process(host).state);
+            match self.rng.u32(..100) {
+                _ if is_first => self.ask(host, &state, false),
+                0..45 => self.ask(host, &state, false),
+                45..70 => self.end_one(host, &state),
+                70..90 if self.climate.has_operator => self.set_availability(host, &state),
+                90.. if self.climate.has_operator => self.order_move(host, &state),
+                _ => {}
+            }
+        }
+        if let Some(host) = self.some_host().filter(|_| is_first) {
+            let state = Rc::clone(&self.process(host).state);
+            (0..self.climate.large_group).for_each(|_| self.ask(host, &state, true));
+        }
+        let longest = if self.percent(self.climate.haste) {
+            60
+        } else {
+            4_000
+        };
+        let delay = self.rng.u64(1..longest);
+        if self.now + delay < self.climate.calm_at {
+            self.after(delay, Event::Load);
+        }
+    }
+
+    /// A client whose host has not seen a move yet asks for a container.
+    pub(crate) fn join_in(&mut self, host: usize) {
+        if self.is_up(host) {
+            let state = Rc::clone(&self.process(host).state);
+            self.ask(host, &state, false);
+        }
+    }
+
+    fn ask(&mut self, host: usize, state: &State, is_of_large_group: bool) {
+        let number = self.wishes.len();
+        let id = format!("c{number}");
+        let mut wish = Wish {
+            restarts: self.percent(80),
+            asked: host,
+            since: self.now,
+            ..Wish::default()
+        };
+        let name = if self.percent(12) {
+            self.rng.usize(..=number)
+        } else {
+            number
+        };
+        let mut request = Request {
+            name: format!("n{name}"),
+            asked: format!("h{host}"),
+            service: format!("s{}", self.rng.u32(..3)),
+            ..Request::default()
+        };
+        request.image.id = format!("i{}", self.rng.u32(..2));
+        self.add_image(host, &request.image.id);
+        if is_of_large_group {
+            tie(&mut request, state, Tie::Network("large".to_owned()));
+        } else {
+            self.draw_needs(&mut request, &mut wish);
+            self.draw_ties(&mut request, &mut wish, state);
+        }
+        self.tell(
+            "requests",
+            format_args!(
+                "{id} {} {:?} {:?} {wish:?}",
+                request.name, request.needs, request.pins
+            ),
+        );
+        self.wishes.insert(id.clone(), wish);
+        self.write(host, Purpose::Other, submit(&id, &request));
+        self.after(100, Event::Poll(id));
+    }
+
+    fn draw_needs(&mut self, request: &mut Request, wish: &mut Wish) {
+        let reserved = &mut request.needs.reserved;
+        reserved.memory = [0, 0, 1, 2][self.rng.usize(..4)] * GIB;
+        reserved.nano_cpus = [0, 0, 0, 1_500_000_000][self.rng.usize(..4)];
+        if self.percent(25) {
+            reserved.ports.insert(format!("{}/tcp", self.rng.u32(80..82)));
+        }
+        match self.rng.u32(..20) {
+            0..3 => wish.disk = Some(["ssd", "hdd"][self.rng.usize(..2)]),
+            3 => request.constraints.push(rule("disk==~ssd")),
+            4 => request.affinities.push(rule("container==n0")),
+            5 => request.reschedule = Reschedule::Always,
+            6 => request.reschedule = Reschedule::Never,
+            _ => {}
+        }
+        request
+            .constraints
+            .extend(wish.disk.map(|disk| rule(&format!("disk=={disk}"))));
+    }
+
+    fn draw_ties(&mut self, request: &mut Request, wish: &mut Wish, state: &State) {
+        let networks = if self.climate.is_large { 60 } else { 2 };
+        let kind = self.rng.u32(..20);
+        if kind < 6 {
+            tie(
+                request,
+                state,
+                Tie::Network(format!("net{}", self.rng.u32(..networks))),
+            );
+        } else if kind < 8 {
+            let id = format!("c{}", self.rng.usize(..=self.wishes.len()));
+            let is_made = state.containers.get(&id).is_some_and(|one| one.is_settled());
+            if is_made && !self.wishes[&id].is_apart {
+                tie(request, state, Tie::Container(id));
+            }
+        } else if kind < 10 {
+            wish.is_apart = true;
+            request.create = serde_json::json!({"Labels": {"apart": "yes"}});
+            request.affinities.push(rule("apart!=yes"));
+        }
+        if self.percent(8) {
+            request.needs.bound = Some("volume data".to_owned());
+        }
+    }
+
+    /// The client of `docker run` waits until its container is made, and starts it.
+    pub(crate) fn poll(&mut self, id: &str) {
+        let (state, wish) = (Rc::clone(&self.keyspace.head), &self.wishes[id]);
+        let (asked, waited) = (wish.asked, self.now - wish.since);
+        let made = state.containers.get(id).filter(|one| one.is_settled());
+        if let Some(host) = made.and_then(|one| one.host()).map(number_of) {
+            if self.is_up(host) && !self.wishes[id].is_stopped && self.start(host, id) {
+                self.tell("starts", id);
+                self.look_after(host, 1);
+            }
+        } else if waited > PATIENCE {
+            self.tell("withdrawals", id);
+            self.wish(id).may_be_gone = true;
+            self.write(asked, Purpose::Other, withdraw(id));
+        } else if !state.refusals.contains_key(id) {
+            self.after(100 + waited / 2, Event::Poll(id.to_owned()));
+        }
+    }
+
+    pub(crate) fn wish(&mut self, id: &str) -> &mut Wish {
+        self.wishes.get_mut(id).expect("a wish")
+    }
+
+    /// `docker stop` or `docker rm -f`.
+    fn end_one(&mut self, asked: usize, state: &State) {
+        let id = format!("c{}", self.rng.usize(..self.wishes.len()));
+        let Some(container) = state.containers.get(&id).filter(|one| one.facts().is_some()) else {
+            return;
+        };
+        let Some(host) = container.host().map(number_of) else {
+            return;
+        };
+        let is_silent = !self.is_up(host) || host != asked && self.now < self.hosts[host].cut_until;
+        let removes = is_silent || self.percent(60);
+        let wish = self.wish(&id);
+        (wish.must_run, wish.is_stopped) = (false, true);
+        wish.may_be_gone |= removes;
+        if is_silent {
+            self.tell("removals from silent hosts", &id);
+            return self.write(asked, Purpose::Other, retire(&id, container));
+        }
+        self.tell(
+            if removes { "removals" } else { "stops" },
+            format_args!("{id} on h{host}"),
+        );
+        self.stop(host, &id);
+        if let Some(copy) = self.hosts[host].local.copies.get_mut(&id).filter(|_| removes) {
+            copy.facts = None;
+        }
+        self.look_after(host, 1);
+    }
+
+    fn set_availability(&mut self, asked: usize, state: &State) {
+        let mut settings = state.settings.iter();
+        let closed = settings.find(|(_, settings)| settings.availability != Availability::Active);
+        let (host, availability) = match closed {
+            Some((host, _)) if self.percent(50) => (host.clone(), Availability::Active),
+            Some(_) | None => (
+                format!("h{}", self.busy_host()),
+                if self.percent(80) {
+                    Availability::Drain
+                } else {
+                    Availability::Pause
+                },
+            ),
+        };
+        self.say(asked, &host, availability);
+    }
+
+    pub(crate) fn say(&mut self, asked: usize, host: &str, availability: Availability) {
+        let settings = HostSettings {
+            availability,
+            ..HostSettings::default()
+        };
+        let text = serde_json::to_string(&settings).expect("settings");
+        self.write(
+            asked,
+            Purpose::Other,
+            plainly(vec![Write::set(keys::of("settings", host), text)]),
+        );
+    }
+
+    fn order_move(&mut self, asked: usize, state: &State) {
+        if self.climate.is_large && !self.percent(10) {
+            return;
+        }
+        if let Some(row) = rebalance(state).first() {
+            self.tell("orders", &row.id);
+            self.write(
+                asked,
+                Purpose::Other,
+                order(&row.id, &state.containers[&row.id], &row.to),
+            );
+        }
+    }
+}
+
+/// Makes a request share something, and notes where the asked host sees that.
+fn tie(request: &mut Request, state: &State, tie: Tie) {
+    let users = state.containers.iter().filter(|(id, one)| {
+        let is_named = matches!(&tie, Tie::Container(named) if named == *id);
+        is_named || one.facts().is_some_and(|facts| facts.needs.ties.contains(&tie))
+    });
+    let mut hosts: Vec<String> = users
+        .filter_map(|(_, one)| one.host())
+        .take(1)
+        .map(str::to_owned)
+        .collect();
+    let is_soft = hosts.is_empty();
+    if is_soft {
+        hosts.push(request.asked.clone());
+    }
+    request.needs.ties.insert(tie.clone());
+    request.pins.push(Pin {
+        words: format!("{tie:?}"),
+        tie,
+        hosts,
+        is_soft,
+    });
+}

@@ -1,0 +1,201 @@
+//! The engine of a host: it carries the agent's steps out, slowly and not always.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use berth_scheduler::{Activity, Agent, Container, Facts, Failure, LocalCopy, Step, bound_on, may_run};
+
+use crate::network::{Answer, Purpose};
+use crate::process::PAUSE;
+use crate::world::{Host, Wake, World};
+
+/// A step that is under way, with the documents that it began with.
+#[derive(Debug)]
+pub(crate) struct Task {
+    /// None for a write, which the store carries out.
+    step: Option<Step>,
+    container: Container,
+}
+
+impl World {
+    pub(crate) fn reconcile(&mut self, host: usize) {
+        let machine = &mut self.hosts[host];
+        let process = machine.process.as_ref().expect("a process");
+        let state = Rc::clone(&process.state);
+        let agent = Agent {
+            host: &machine.document.id,
+            lease: &process.lease,
+        };
+        let copies = &machine.local.copies;
+        let allowed = |id: &String| may_run(&state, agent, id, copies[id].generation);
+        let started: Vec<String> = machine.waiting.iter().filter(|id| allowed(id)).cloned().collect();
+        let mut steps = agent.reconcile(&state, &machine.local);
+        let registered = self.keyspace.registered_by.get(agent.host);
+        steps.retain(|(id, step)| {
+            // An eviction is confirmed when the announcer has taken the copy out, and not before.
+            let is_early = matches!(step, Step::Write(_))
+                && state.eviction(agent.host, id).is_some()
+                && registered.is_some_and(|ids| ids.contains(id));
+            !process.tasks.contains_key(id) && !is_early
+        });
+        for id in started {
+            self.hosts[host].waiting.remove(&id);
+            self.hosts[host].running.insert(id);
+        }
+        for (id, step) in steps {
+            let container = state.containers.get(&id).cloned().unwrap_or_default();
+            let step = self.begin(host, &id, step);
+            self.process(host).tasks.insert(id, Task { step, container });
+        }
+    }
+
+    fn begin(&mut self, host: usize, id: &str, step: Step) -> Option<Step> {
+        if let Step::Write(transaction) = step {
+            self.write(host, Purpose::Agent(id.to_owned()), transaction);
+            return None;
+        }
+        self.note(|| format!("begins: h{host} {id} {step:?}"));
+        self.check_step(host, id, &step);
+        let mut delay = match step {
+            Step::Fetch | Step::Prefetch(_) => self.rng.u64(50..600),
+            Step::Write(_) | Step::Make | Step::Start | Step::Remove => self.rng.u64(5..80),
+        };
+        if self.mishap(self.climate.flaky) {
+            delay += self.span(1..10_000);
+        }
+        self.wake(host, delay, Wake::Done(id.to_owned()));
+        Some(step)
+    }
+
+    pub(crate) fn hear_as_agent(&mut self, host: usize, id: String, answer: Answer) {
+        let longest = if answer == Answer::Refused { PAUSE } else { 20 };
+        let delay = self.rng.u64(longest / 2..longest);
+        self.wake(host, delay, Wake::Done(id));
+    }
+
+    pub(crate) fn finish_task(&mut self, host: usize, id: &str) {
+        if let Some(task) = self.process(host).tasks.remove(id) {
+            self.carry_out_task(host, id, &task);
+        }
+        self.look(host);
+    }
+
+    pub(crate) fn carry_out_task(&mut self, host: usize, id: &str, task: &Task) {
+        let (container, Some(step)) = (&task.container, &task.step) else {
+            return;
+        };
+        let works = self.now >= self.hosts[host].broken_until && !self.mishap(self.climate.failing);
+        let image = container.request.as_ref().map_or("", |request| &request.image.id);
+        let is_done = match step {
+            Step::Write(_) => true,
+            Step::Fetch | Step::Prefetch(_) => works && self.fetch(host, image),
+            Step::Make => works && self.fetch(host, image) && self.make(host, id, container),
+            Step::Start => works && self.start(host, id),
+            Step::Remove => {
+                self.stop(host, id);
+                self.hosts[host].local.copies.remove(id);
+                true
+            }
+        };
+        let has_failed = !is_done && !matches!(step, Step::Prefetch(_));
+        if let Some(place) = container.place.as_ref().filter(|_| has_failed) {
+            self.tell("steps failed", format_args!("h{host} {id} {step:?}"));
+            let failure = Failure {
+                place: place.index,
+                status: if self.percent(20) { 400 } else { 500 },
+                message: "the engine fails".to_owned(),
+            };
+            self.hosts[host].local.failures.insert(id.to_owned(), failure);
+        }
+    }
+
+    /// Images come from hosts that are up. In the calm a registry has them too: else one that only a lost host had would never heal.
+    fn fetch(&mut self, host: usize, image: &str) -> bool {
+        let is_up = |host: &&Host| host.process.is_some() && self.now >= host.cut_until;
+        let mut others = self.hosts.iter().filter(is_up);
+        let is_there = self.hosts[host].local.images.contains(image)
+            || self.now >= self.climate.calm_at
+            || is_up(&&self.hosts[host]) && others.any(|other| other.local.images.contains(image));
+        if is_there {
+            self.add_image(host, image);
+        }
+        is_there
+    }
+
+    pub(crate) fn add_image(&mut self, host: usize, image: &str) {
+        if self.hosts[host].local.images.insert(image.to_owned()) {
+            let delay = self.rng.u64(10..700);
+            self.wake(host, delay, Wake::Publish);
+        }
+    }
+
+    fn make(&mut self, host: usize, id: &str, container: &Container) -> bool {
+        let (Some(request), Some(place), Some(wish)) =
+            (&container.request, &container.place, self.wishes.get(id))
+        else {
+            return false;
+        };
+        let facts = Facts {
+            name: request.name.clone(),
+            restarts: wish.restarts,
+            needs: request.needs.clone(),
+            ..Facts::default()
+        };
+        let copy = LocalCopy {
+            generation: place.generation,
+            request: Arc::clone(&request.value),
+            facts: Some(facts),
+        };
+        self.judge(self.check_make(host, id, &request.name));
+        self.hosts[host].local.copies.insert(id.to_owned(), copy);
+        true
+    }
+
+    fn facts(&mut self, host: usize, id: &str) -> Option<&mut Facts> {
+        self.hosts[host].local.copies.get_mut(id)?.facts.as_mut()
+    }
+
+    pub(crate) fn start(&mut self, host: usize, id: &str) -> bool {
+        let Some(facts) = self.facts(host, id) else {
+            return false;
+        };
+        facts.activity = Activity::Running;
+        self.hosts[host].running.insert(id.to_owned());
+        self.judge(self.check_ports(host, id));
+        true
+    }
+
+    pub(crate) fn stop(&mut self, host: usize, id: &str) {
+        self.hosts[host].waiting.remove(id);
+        self.hosts[host].running.remove(id);
+        if let Some(facts) = self
+            .facts(host, id)
+            .filter(|facts| facts.activity == Activity::Running)
+        {
+            facts.activity = Activity::Ended;
+        }
+    }
+
+    /// All containers of a host end. Those with a restart policy are about to be started again.
+    pub(crate) fn power_off(&mut self, host: usize) {
+        self.end_process(host);
+        for id in std::mem::take(&mut self.hosts[host].running) {
+            if self.wishes[&id].restarts {
+                self.hosts[host].waiting.insert(id);
+            } else {
+                self.stop(host, &id);
+            }
+        }
+    }
+
+    /// What can be nowhere else starts without a word from the cluster.
+    pub(crate) fn start_bound(&mut self, host: usize) {
+        let machine = &mut self.hosts[host];
+        if machine.waiting.is_empty() {
+            return;
+        }
+        for id in bound_on(&machine.remembered, &machine.document.id) {
+            machine.running.extend(machine.waiting.take(id));
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! What has to hold when the faults end, and 20 s later.
+
+use berth_scheduler::{Activity, Container, Scheduler, State};
+use berth_wire::cluster::Availability;
+
+use crate::invariants::{Checked, group_of, is_bound, require};
+use crate::world::{World, number_of};
+
+impl World {
+    /// A state that was followed event by event and one that was read at once give the same decisions.
+    pub(crate) fn check_equal_decisions(&mut self) {
+        let followed = &self.keyspace.head;
+        let Some(role) = &followed.scheduler else {
+            return;
+        };
+        let decide = |state: &State| {
+            let mut scheduler = Scheduler::new(&role.host, &role.lease);
+            [0, 5_000].map(|now| scheduler.decide(state, now))
+        };
+        let are_equal = decide(followed) == decide(&self.keyspace.listed());
+        self.judge(require(are_equal, 5, || {
+            "equal states give other decisions".to_owned()
+        }));
+    }
+
+    pub(crate) fn check_outcome(&mut self) {
+        if self.violation.is_some() {
+            return;
+        }
+        let containers = self.wishes.keys().try_for_each(|id| self.check_container(id));
+        let hosts = (0..self.hosts.len()).try_for_each(|host| self.check_host(host));
+        self.judge(containers.and(hosts));
+    }
+
+    fn check_container(&self, id: &str) -> Checked {
+        let (state, wish) = (&self.keyspace.head, &self.wishes[id]);
+        let Some(container) = state.containers.get(id) else {
+            require(!wish.must_run, 8, || format!("{id} ran, and is gone"))?;
+            let is_explained = !wish.is_accepted || wish.may_be_gone || state.refusals.contains_key(id);
+            return require(is_explained, 6, || format!("{id} is gone without a refusal"));
+        };
+        let group = group_of(state, id);
+        let mut hosts = group.iter().filter_map(|(_, one)| one.host());
+        // A backup may hold the lease of a host that said that it would be back, which lasts a minute.
+        if hosts
+            .clone()
+            .any(|host| self.hosts[number_of(host)].is_gone && !state.is_lost(host))
+        {
+            return Ok(());
+        }
+        let waits = container.plan.as_ref().map_or("", |plan| &plan.waits);
+        let Some(host) = container.host().filter(|_| container.facts().is_some()) else {
+            return require(!waits.is_empty(), 6, || {
+                format!("{id} is not made, and has no reasons")
+            });
+        };
+        let bound = group.iter().filter(|(_, one)| is_bound(one));
+        let is_held = bound.count() > 0;
+        let is_torn = hosts.any(|other| other != host);
+        require(!is_torn || !waits.is_empty(), 4, || {
+            format!("the group of {id} is torn apart")
+        })?;
+        if state.is_lost(host) {
+            let moves = wish.restarts && container.activity() == Activity::Running && !is_held;
+            let is_explained = !waits.is_empty() && (!moves || waits.contains("no host fits"));
+            return require(is_explained, 8, || {
+                format!("{id} stays on the lost {host}: {waits:?}")
+            });
+        }
+        require(is_torn || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
+        self.check_copy(id, container, host, is_torn)
+    }
+
+    /// A container whose host is there.
+    fn check_copy(&self, id: &str, container: &Container, host: &str, is_torn: bool) -> Checked {
+        let (state, machine) = (&self.keyspace.head, &self.hosts[number_of(host)]);
+        let wrong = |what: &str| format!("{id} on {host} {what}");
+        let copy = machine.local.copies.get(id).and_then(|copy| copy.facts.as_ref());
+        require(container.is_settled() && copy.is_some(), 8, || {
+            wrong("is not made")
+        })?;
+        let runs = machine.running.contains(id);
+        require(runs || !self.wishes[id].must_run, 8, || wrong("does not run"))?;
+        require(runs == (container.activity() == Activity::Running), 8, || {
+            wrong("has a wrong report")
+        })?;
+        let copies = self.keyspace.registered.get(id);
+        require(
+            runs == copies.is_some_and(|copies| copies.contains_key(host)),
+            8,
+            || wrong("is wrongly registered"),
+        )?;
+        require(is_torn || container.order.is_none(), 8, || {
+            wrong("still has an order")
+        })?;
+        let is_explained = is_torn || container.plan.as_ref().is_some_and(|plan| !plan.stays.is_empty());
+        require(
+            is_explained || state.availability(host) != Availability::Drain,
+            8,
+            || wrong("is not drained"),
+        )
+    }
+
+    /// A host that is there has the copies that the store has placed on it, and no other.
+    fn check_host(&self, host: usize) -> Checked {
+        let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
+        let name = machine.document.id.as_str();
+        if machine.is_gone {
+            let is_void = |(host, _): &(String, String)| {
+                host == name && !state.hosts.contains_key(name) && state.is_lost(name)
+            };
+            return require(!state.evictions.keys().any(is_void), 8, || {
+                format!("the removed {name} has evictions")
+            });
+        }
+        let is_evicted = state.evictions.keys().any(|(host, _)| host == name);
+        require(!is_evicted, 8, || format!("{name} still has an eviction"))?;
+        let registered = self.keyspace.registered_by.get(name).into_iter().flatten();
+        machine.local.copies.keys().chain(registered).try_for_each(|id| {
+            let place = state.containers.get(id).and_then(|one| one.place.as_deref());
+            let generation = machine.local.copies.get(id).map(|copy| copy.generation);
+            let is_placed =
+                place.is_some_and(|place| place.host == name && Some(place.generation) == generation);
+            require(is_placed, 8, || format!("{name} has a superseded copy of {id}"))
+        })
+    }
+}

@@ -1,0 +1,364 @@
+//! What has to hold at every write and every step. The numbers are those of the list in `docs/TESTING.md`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::rc::Rc;
+
+use berth_scheduler::{Activity, Container, Reschedule, State, Step, Tie};
+use berth_wire::cluster::{Availability, DIRECTORY};
+use berth_wire::transaction::Transaction;
+
+use crate::keyspace::SERVICES;
+use crate::network::{Message, Purpose};
+use crate::process::lease_value;
+use crate::world::{World, number_of};
+
+/// The conditions and writes of one transaction that the store takes.
+const MOST_PARTS: usize = 100;
+
+/// An invariant that broke.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// Its number, from 1 to 8.
+    pub invariant: u8,
+    /// The simulator's time, in milliseconds.
+    pub time: u64,
+    /// What was seen.
+    pub words: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "invariant {} at {} ms: {}",
+            self.invariant, self.time, self.words
+        )
+    }
+}
+
+/// The number of an invariant that broke, and words.
+pub(crate) type Checked = Result<(), (u8, String)>;
+
+pub(crate) fn require(holds: bool, invariant: u8, words: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err((invariant, words())) }
+}
+
+pub(crate) fn is_bound(container: &Container) -> bool {
+    let request = container.request.as_ref();
+    request.is_some_and(|request| request.needs.bound.is_some() || request.reschedule == Reschedule::Never)
+}
+
+/// The made containers that a container shares something with, through others too, and itself.
+pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a Container)> {
+    let mut group: Vec<_> = state
+        .containers
+        .get(id)
+        .map(|one| (id, one))
+        .into_iter()
+        .collect();
+    let (mut ties, mut next) = (BTreeSet::new(), 0);
+    while next < group.len() {
+        for (id, one) in &group[next..] {
+            ties.insert(Tie::Container((*id).to_owned()));
+            ties.extend(
+                one.needs()
+                    .into_iter()
+                    .flat_map(|needs| needs.ties.iter().cloned()),
+            );
+        }
+        next = group.len();
+        for (id, one) in &state.containers {
+            let is_named = || {
+                ties.iter()
+                    .any(|tie| matches!(tie, Tie::Container(named) if named == id))
+            };
+            let is_tied = one
+                .facts()
+                .is_some_and(|facts| is_named() || !facts.needs.ties.is_disjoint(&ties));
+            if is_tied && group.iter().all(|(known, _)| known != id) {
+                group.push((id, one));
+            }
+        }
+    }
+    group
+}
+
+impl World {
+    pub(crate) fn violate(&mut self, invariant: u8, words: String) {
+        self.note(|| format!("invariant {invariant} breaks: {words}"));
+        let time = self.now;
+        self.violation.get_or_insert(Violation {
+            invariant,
+            time,
+            words,
+        });
+    }
+
+    pub(crate) fn judge(&mut self, checked: Checked) {
+        if let Err((invariant, words)) = checked {
+            self.violate(invariant, words);
+        }
+    }
+
+    /// Two hosts may have a copy, and hosts claim theirs back whatever else they have been given meanwhile.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.keyspace.epoch > 0
+    }
+
+    pub(crate) fn check_sent(&mut self, purpose: &Purpose, transaction: &Transaction) {
+        let parts = transaction.conditions.len() + transaction.writes.len();
+        if parts > MOST_PARTS || transaction.writes.is_empty() {
+            self.violate(6, format!("the store takes no transaction of {parts} parts"));
+        }
+        if self.is_quiet {
+            self.violate(
+                5,
+                format!("{purpose:?} writes in a settled state: {:?}", transaction.writes),
+            );
+        }
+    }
+
+    pub(crate) fn check_step(&mut self, host: usize, id: &str, step: &Step) {
+        if self.is_quiet {
+            self.violate(5, format!("h{host} does {step:?} for {id} in a settled state"));
+        }
+        let machine = &self.hosts[host];
+        if *step != Step::Remove || !machine.running.contains(id) {
+            return;
+        }
+        let state = &machine.process.as_ref().expect("a process").state;
+        let is_evicted = state.eviction(&machine.document.id, id).is_some();
+        // After a restored backup a copy also gives way to a later one that has run.
+        let later = state
+            .containers
+            .get(id)
+            .filter(|one| one.activity() != Activity::Created);
+        let is_replaced = self.is_restored() && later.is_some();
+        if !is_evicted && !is_replaced || self.climate.is_only_quorum && !self.wishes[id].may_be_gone {
+            self.violate(7, format!("h{host} stops {id} for no reason"));
+        }
+    }
+
+    /// An engine refuses an id or a name that it has already.
+    pub(crate) fn check_make(&self, host: usize, id: &str, name: &str) -> Checked {
+        let copies = &self.hosts[host].local.copies;
+        let mut names = copies
+            .values()
+            .filter_map(|copy| Some(&copy.facts.as_ref()?.name));
+        let is_free = !copies.contains_key(id) && (self.is_restored() || names.all(|other| other != name));
+        require(is_free, 3, || {
+            format!("h{host} makes {id}, and has its id or its name already")
+        })
+    }
+
+    /// An engine cannot start a container whose port another one has.
+    pub(crate) fn check_ports(&self, host: usize, id: &str) -> Checked {
+        let machine = &self.hosts[host];
+        let ports = |id: &str| &machine.local.copies[id].request.needs.reserved.ports;
+        let mut others = machine.running.iter().filter(|other| *other != id);
+        let are_free = self.is_restored() || others.all(|other| ports(other).is_disjoint(ports(id)));
+        require(are_free, 3, || {
+            format!("h{host} starts {id}, whose port is in use")
+        })
+    }
+
+    pub(crate) fn check_applied(&mut self, message: &Message, before: &State, changed: &[String]) {
+        let head = Rc::clone(&self.keyspace.head);
+        let mut ids = BTreeSet::new();
+        for key in changed {
+            let path = key.strip_prefix(DIRECTORY).unwrap_or(key);
+            if let Some(rest) = path.strip_prefix("/containers/").or(path.strip_prefix(SERVICES)) {
+                ids.extend(rest.split('/').next());
+            } else if let Some(rest) = path.strip_prefix("/evictions/") {
+                ids.extend(rest.split('.').nth(1));
+            } else if let Some(host) = path.strip_prefix("/registrations/") {
+                self.ambush_registrations(message, number_of(host));
+            }
+        }
+        if !self.is_restored() {
+            self.judge(check_writer(message, before, changed));
+        }
+        for id in ids {
+            if !self.is_restored() {
+                self.judge(self.check_registrations(id));
+            }
+            match (before.containers.get(id), head.containers.get(id)) {
+                (Some(old), None) => self.see_removal(message, before, id, old),
+                (Some(old), Some(new))
+                    if old.host() != new.host() && message.purpose == Purpose::Scheduler =>
+                {
+                    self.see_placement(message, before, id, new);
+                }
+                (_, Some(new)) => self.see_documents(message, id, new),
+                (None, None) => {}
+            }
+        }
+    }
+
+    /// What the client may expect grows with what the store has heard.
+    fn see_documents(&mut self, message: &Message, id: &str, container: &Container) {
+        let is_restored = self.is_restored();
+        let wish = self.wish(id);
+        wish.is_accepted = true;
+        let is_heard =
+            container.activity() == Activity::Running && matches!(message.purpose, Purpose::Agent(_));
+        let is_certain = !wish.is_stopped && (!is_restored || !wish.may_be_gone);
+        wish.must_run |= is_heard && wish.restarts && is_certain;
+    }
+
+    fn see_removal(&mut self, message: &Message, before: &State, id: &str, old: &Container) {
+        if message.purpose != Purpose::Scheduler {
+            return;
+        }
+        if old.facts().is_none() {
+            return self.count("refusals");
+        }
+        self.count("gone with a removed host");
+        let group = group_of(&message.view, id);
+        let is_left = group
+            .iter()
+            .any(|(_, one)| one.host().is_some_and(|host| !before.hosts.contains_key(host)));
+        let is_own = old.host().is_some_and(|host| self.hosts[number_of(host)].is_gone);
+        self.judge(require(is_left && is_own, 7, || {
+            format!("the scheduler removes {id}, whose host is there")
+        }));
+        let stays = group.iter().any(|(_, one)| is_bound(one));
+        let wish = self.wish(id);
+        wish.may_be_gone = true;
+        wish.must_run &= !stays;
+    }
+
+    fn see_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
+        let old = &before.containers[id];
+        if !self.is_restored() {
+            self.judge(self.check_fit(before, id, new));
+        }
+        let (Some(from), Some(to)) = (old.host(), new.host()) else {
+            return self.count("placements");
+        };
+        if old.facts().is_some() {
+            let what = if new.is_taken() {
+                "returns"
+            } else if before.is_lost(from) {
+                "fail-overs"
+            } else {
+                "hand-overs"
+            };
+            self.count(what);
+            self.judge(require(!is_bound(old), 4, || {
+                format!("{id} is bound to {from}, and moves")
+            }));
+            self.judge(require(!self.climate.is_only_quorum, 7, || {
+                format!("{id} moves for a lost quorum")
+            }));
+            let is_gone = !before.is_lost(from)
+                || !before.registrations.contains_key(from)
+                || !message.view.is_lost(from);
+            self.judge(require(is_gone, 1, || {
+                format!("{id} leaves the lost {from}, whose announcer is there")
+            }));
+            let has_cause = new.is_taken() || before.is_lost(from) || has_cause(&message.view, id, from);
+            self.judge(require(has_cause, 5, || {
+                format!("{id} leaves {from} for no reason")
+            }));
+        }
+        self.ambush(number_of(from), number_of(to));
+    }
+
+    fn check_registrations(&self, id: &str) -> Checked {
+        let state = &self.keyspace.head;
+        let Some(copies) = self.keyspace.registered.get(id) else {
+            return Ok(());
+        };
+        require(copies.len() <= 1, 1, || {
+            format!("{id} is registered as {copies:?}")
+        })?;
+        let place = state.containers.get(id).and_then(|one| one.place.as_deref());
+        copies.iter().try_for_each(|(host, generation)| {
+            let is_placed = place.is_some_and(|place| place.host == *host && place.generation == *generation);
+            // A client's removal and the announcer's word of it cross.
+            let is_removed = self.wishes[id].may_be_gone && !self.hosts[number_of(host)].running.contains(id);
+            require(
+                is_placed || is_removed || state.eviction(host, id).is_some(),
+                1,
+                || format!("{id} is registered by {host}, and its place is {place:?}"),
+            )
+        })
+    }
+
+    /// The hard conditions, counted without the scheduler's ledger.
+    fn check_fit(&self, before: &State, id: &str, new: &Container) -> Checked {
+        let (state, wish) = (&self.keyspace.head, &self.wishes[id]);
+        let host = new.host().expect("a place");
+        let machine = &self.hosts[number_of(host)];
+        let wrong = |what: &str| format!("{id} is placed on {host}: {what}");
+        require(before.is_ready(host), 3, || wrong("it has no lease"))?;
+        let is_open = new.is_taken() || before.availability(host) == Availability::Active;
+        require(is_open, 3, || wrong("it is drained or paused"))?;
+        let disk = &machine.document.labels["disk"];
+        require(wish.disk.is_none_or(|wanted| wanted == disk), 3, || {
+            wrong("a constraint fails")
+        })?;
+        let (mut memory, mut cpus, mut ports) = (0, 0, BTreeSet::new());
+        for (other, one) in &state.containers {
+            let is_other = other != id && one.host().is_some();
+            require(!is_other || one.name() != new.name(), 3, || {
+                wrong("its name is taken")
+            })?;
+            if one.host() != Some(host) {
+                continue;
+            }
+            let is_too_near = is_other && wish.is_apart && self.wishes[other].is_apart;
+            require(!is_too_near, 3, || wrong("an affinity fails"))?;
+            let Some(needs) = one.needs().filter(|_| one.activity() != Activity::Ended) else {
+                continue;
+            };
+            memory += needs.reserved.memory;
+            cpus += needs.reserved.nano_cpus;
+            let are_free = needs.reserved.ports.iter().all(|port| ports.insert(port));
+            require(are_free, 3, || wrong("a port is given twice"))?;
+        }
+        require(machine.own_memory + memory <= machine.document.memory, 3, || {
+            wrong("too little memory")
+        })?;
+        require(
+            cpus <= u64::from(machine.document.cpus) * 1_000_000_000,
+            3,
+            || wrong("too few processors"),
+        )
+    }
+}
+
+/// Whether the scheduler has seen a reason for a container to leave a host that has its lease.
+fn has_cause(view: &State, id: &str, from: &str) -> bool {
+    let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
+    let mut group = group_of(view, id).into_iter();
+    is_drained
+        || group.any(|(_, one)| one.order.is_some() || one.failed().is_some() || one.host() != Some(from))
+}
+
+/// Nothing is applied under a term, a lease or a place that is over.
+fn check_writer(message: &Message, before: &State, changed: &[String]) -> Checked {
+    let host = format!("h{}", message.host);
+    if message.purpose == Purpose::Scheduler {
+        let term = |state: &State| state.scheduler.as_ref().map(|role| role.index);
+        return require(term(before) == term(&message.view), 2, || {
+            format!("{host} schedules in a term that is over")
+        });
+    }
+    let Purpose::Agent(id) = &message.purpose else {
+        return Ok(());
+    };
+    if changed.iter().all(|key| key.contains("/evictions/")) {
+        return Ok(());
+    }
+    let has_lease = before.leases.get(&host) == Some(&lease_value(message.process));
+    require(has_lease, 2, || {
+        format!("{host} writes of {id} under a lease that is over")
+    })?;
+    let place = |state: &State| Some(state.containers.get(id)?.place.as_ref()?.index);
+    require(place(before) == place(&message.view), 2, || {
+        format!("{host} writes of {id} under a place that is over")
+    })
+}

@@ -1,0 +1,171 @@
+//! The real store, with the state after each of its events: hosts share these versions.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use berth_scheduler::State;
+use berth_store::{Command, Condition, HISTORY_EVENTS, Key, Kind, NodeView, Put, Requirement, Store};
+use berth_wire::cluster::DIRECTORY;
+use berth_wire::transaction::{Transaction, Write};
+
+/// Where announcers register: `/services/ID/HOST` holds the generation of the copy.
+pub(crate) const SERVICES: &str = "/services/";
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Keyspace {
+    store: Store,
+    /// Cluster time in milliseconds.
+    pub(crate) time: u64,
+    pub(crate) head: Rc<State>,
+    /// The last versions; the newest is `head`.
+    versions: VecDeque<Rc<State>>,
+    /// How many versions there have been.
+    pub(crate) position: usize,
+    /// How many backups were restored.
+    pub(crate) epoch: u64,
+    /// The generations of the registered copies, by container and host.
+    pub(crate) registered: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The containers that each host has registered.
+    pub(crate) registered_by: BTreeMap<String, BTreeSet<String>>,
+}
+
+fn key(text: &str) -> Key {
+    Key::parse(text).expect("a key")
+}
+
+fn text(bytes: &[u8]) -> &str {
+    std::str::from_utf8(bytes).expect("text")
+}
+
+fn condition(value: Option<&String>, index: Option<u64>) -> Condition {
+    Condition {
+        prev_value: value.map(|value| value.as_bytes().into()),
+        prev_index: index.unwrap_or(0),
+    }
+}
+
+/// The command that the store's HTTP side makes of a transaction.
+pub(crate) fn command(transaction: &Transaction) -> Kind {
+    let conditions = transaction.conditions.iter().map(|one| Requirement {
+        key: key(&one.key),
+        exists: one.prev_exist,
+        condition: condition(one.prev_value.as_ref(), one.prev_index),
+    });
+    let writes = transaction.writes.iter().map(|write| match write {
+        Write::Set(set) => Kind::Set(Put {
+            ttl: set.ttl,
+            refresh: set.refresh,
+            lease: set.lease.as_deref().map(key),
+            ..Put::file(key(&set.key), set.value.as_bytes())
+        }),
+        Write::Delete(delete) => Kind::Delete {
+            key: key(&delete.key),
+            dir: delete.dir,
+            recursive: delete.recursive,
+        },
+    });
+    Kind::Transaction(berth_store::Transaction {
+        conditions: conditions.collect(),
+        writes: writes.collect(),
+    })
+}
+
+/// The command that renews a lease if it has this value.
+pub(crate) fn renewal(lease: &str, value: &String, seconds: u64) -> Kind {
+    let put = Put {
+        ttl: Some(seconds),
+        refresh: true,
+        ..Put::file(key(lease), &[][..])
+    };
+    Kind::CompareAndSwap(put, condition(Some(value), None))
+}
+
+fn list(node: &NodeView, state: &mut State) {
+    if let Some(value) = &node.value {
+        state.apply(text(node.key.as_bytes()), Some(text(value)), node.modified);
+    }
+    for child in &node.nodes {
+        list(child, state);
+    }
+}
+
+impl Keyspace {
+    pub(crate) fn index(&self) -> u64 {
+        self.store.index()
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.store.next_deadline().is_some_and(|due| due < self.time)
+    }
+
+    /// Returns the keys that have changed, or none if the store refuses.
+    pub(crate) fn apply(&mut self, kind: Kind) -> Option<Vec<String>> {
+        let cluster_ms = self.time;
+        let applied = self.store.apply(&Command { cluster_ms, kind }).ok()?;
+        let mut changed = Vec::new();
+        for event in applied.events.iter().filter(|event| !event.refresh) {
+            let (key, value) = (
+                text(event.node.key.as_bytes()),
+                event.node.value.as_deref().map(text),
+            );
+            if let Some((id, host)) = key.strip_prefix(SERVICES).and_then(|rest| rest.split_once('/')) {
+                self.register(id, host, value);
+            } else if key.starts_with(DIRECTORY) {
+                let mut state = State::clone(&self.head);
+                state.apply(key, value, event.index);
+                self.push(state);
+            }
+            changed.push(key.to_owned());
+        }
+        Some(changed)
+    }
+
+    fn register(&mut self, id: &str, host: &str, generation: Option<&str>) {
+        let copies = self.registered.entry(id.to_owned()).or_default();
+        let ids = self.registered_by.entry(host.to_owned()).or_default();
+        if let Some(generation) = generation {
+            copies.insert(host.to_owned(), generation.parse().expect("a generation"));
+            ids.insert(id.to_owned());
+        } else {
+            copies.remove(host);
+            ids.remove(id);
+        }
+    }
+
+    fn push(&mut self, state: State) {
+        self.head = Rc::new(state);
+        self.versions.push_back(Rc::clone(&self.head));
+        self.position += 1;
+        if self.versions.len() > HISTORY_EVENTS {
+            self.versions.pop_front();
+        }
+    }
+
+    /// The state at a position; none after a gap.
+    pub(crate) fn version(&self, position: usize) -> Option<&Rc<State>> {
+        let back = self.position.checked_sub(position)?;
+        self.versions.get(self.versions.len().checked_sub(back + 1)?)
+    }
+
+    /// The state as a read of the whole directory gives it.
+    pub(crate) fn listed(&self) -> State {
+        let mut state = State::default();
+        if let Ok(directory) = self.store.view().get(&key(DIRECTORY), true) {
+            list(&directory, &mut state);
+        }
+        state
+    }
+
+    /// Goes back to a backup, indexes and all. Only the count of versions goes on, as it does in a host that lists again.
+    pub(crate) fn restore(&mut self, backup: Self) {
+        let mut state = State::clone(&backup.head);
+        state.version = self.head.version + 1;
+        *self = Self {
+            versions: VecDeque::new(),
+            position: self.position + 1,
+            epoch: self.epoch + 1,
+            ..backup
+        };
+        self.push(state);
+    }
+}

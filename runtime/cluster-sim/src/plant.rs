@@ -1,0 +1,67 @@
+//! Planted faults: conditions that are taken out of transactions on their way, so that the product needs no hook for them.
+
+use berth_wire::cluster::DIRECTORY;
+use berth_wire::transaction::Transaction;
+
+use crate::network::Purpose;
+
+/// Which conditions the store is not told of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Plant {
+    /// The scheduler's, on the key `scheduler`.
+    Term,
+    /// An agent's, on the place of a container.
+    Place,
+    /// An announcer's, on the place of a container.
+    Fence,
+    /// An agent's, on its lease.
+    OwnLease,
+    /// The scheduler's, on the leases of the hosts that a container leaves and goes to.
+    Leases,
+    /// The scheduler's, on the registrations of a lost host.
+    Registrations,
+    /// Everybody's, on the report of a container.
+    Report,
+    /// An agent's, on an eviction.
+    Eviction,
+    /// The scheduler's, on what an operator has said about a host.
+    Settings,
+}
+
+impl Plant {
+    /// All of them.
+    pub const ALL: [Self; 9] = [
+        Self::Term,
+        Self::Place,
+        Self::Fence,
+        Self::OwnLease,
+        Self::Leases,
+        Self::Registrations,
+        Self::Report,
+        Self::Eviction,
+        Self::Settings,
+    ];
+
+    pub(crate) fn strip(self, purpose: &Purpose, transaction: &Transaction) -> Transaction {
+        let (is_scheduler, is_agent) = (
+            *purpose == Purpose::Scheduler,
+            matches!(purpose, Purpose::Agent(_)),
+        );
+        let mut stripped = transaction.clone();
+        stripped.conditions.retain(|condition| {
+            let path = condition.key.strip_prefix(DIRECTORY).unwrap_or_default();
+            !match self {
+                Self::Term => path == "/scheduler",
+                Self::Place => is_agent && path.ends_with("/place"),
+                Self::Fence => *purpose == Purpose::Announcer && path.ends_with("/place"),
+                Self::OwnLease => is_agent && path.starts_with("/leases/"),
+                Self::Leases => is_scheduler && path.starts_with("/leases/"),
+                Self::Registrations => is_scheduler && path.starts_with("/registrations/"),
+                Self::Report => path.ends_with("/report"),
+                Self::Eviction => is_agent && path.starts_with("/evictions/"),
+                Self::Settings => path.starts_with("/settings/"),
+            }
+        });
+        stripped
+    }
+}

@@ -1,0 +1,298 @@
+//! The process of a host, as far as it is not pure: it keeps its lease, follows the store, and drives scheduler and agent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use berth_scheduler::{AWAY, Scheduler, State, keys};
+use berth_wire::cluster::HostStatus;
+use berth_wire::transaction::{SetWrite, Transaction, Write};
+
+use crate::announcer::Announcer;
+use crate::engine::Task;
+use crate::keyspace::command;
+use crate::network::{Answer, Body, Purpose};
+use crate::world::{Wake, World};
+
+/// Seconds of a lease, and of one that says [`AWAY`].
+const LEASE: u64 = 9;
+const AWAY_LEASE: u64 = 60;
+/// Milliseconds between two renewals.
+const RENEWAL: u64 = 3_000;
+/// Milliseconds for which a refused writer waits, unless the state changes.
+pub(crate) const PAUSE: u64 = 100;
+
+#[derive(Debug)]
+pub(crate) struct Process {
+    pub(crate) number: u64,
+    pub(crate) lease: String,
+    pub(crate) state: Rc<State>,
+    /// The position and the epoch of its state; none before the first read.
+    seen: Option<(usize, u64)>,
+    is_notified: bool,
+    /// The times at which it will look anyway.
+    looks: BTreeSet<u64>,
+    scheduler: Scheduler,
+    /// Transactions of the scheduler without an answer.
+    open: usize,
+    /// The index that the state must have before the next round.
+    awaited: u64,
+    /// After a refusal: the version of the state then, and when the pause ends.
+    pause: Option<(u64, u64)>,
+    /// The step that is under way for each container.
+    pub(crate) tasks: BTreeMap<String, Task>,
+    pub(crate) announcer: Announcer,
+}
+
+pub(crate) fn lease_value(process: u64) -> String {
+    format!("lease{process}")
+}
+
+pub(crate) fn set_for(key: String, value: &str, seconds: u64) -> Write {
+    Write::Set(SetWrite {
+        key,
+        value: value.to_owned(),
+        ttl: Some(seconds),
+        ..SetWrite::default()
+    })
+}
+
+pub(crate) fn plainly(writes: Vec<Write>) -> Transaction {
+    let conditions = Vec::new();
+    Transaction { conditions, writes }
+}
+
+impl World {
+    pub(crate) fn process(&mut self, host: usize) -> &mut Process {
+        self.hosts[host].process.as_mut().expect("a process")
+    }
+
+    pub(crate) fn join(&mut self, host: usize) {
+        let document = &self.hosts[host].document;
+        let text = serde_json::to_string(document).expect("a document");
+        let write = Write::set(keys::of("hosts", &document.id), text);
+        self.keyspace
+            .apply(command(&plainly(vec![write, self.status(host)])));
+        self.start_process(host);
+    }
+
+    pub(crate) fn start_process(&mut self, host: usize) {
+        let number = self.fresh();
+        let machine = &mut self.hosts[host];
+        if machine.is_gone || machine.process.is_some() {
+            return;
+        }
+        let lease = lease_value(number);
+        machine.local.failures.clear();
+        machine.local.copies.retain(|_, copy| copy.facts.is_some());
+        machine.process = Some(Process {
+            number,
+            scheduler: Scheduler::new(&machine.document.id, &lease),
+            lease,
+            state: Rc::default(),
+            seen: None,
+            is_notified: false,
+            looks: BTreeSet::new(),
+            open: 0,
+            awaited: 0,
+            pause: None,
+            tasks: BTreeMap::new(),
+            announcer: Announcer::default(),
+        });
+        self.note(|| format!("starts: h{host}"));
+        self.start_bound(host);
+        self.notify(host);
+        self.set_lease(host, false);
+        self.take_announcer_lease(host);
+        let delay = self.rng.u64(1_000..RENEWAL);
+        self.wake(host, delay, Wake::Renew);
+        self.wake(host, delay * 3, Wake::RenewAnnouncer);
+    }
+
+    /// Ends the process of a host. Each of its steps was carried out or was not.
+    pub(crate) fn end_process(&mut self, host: usize) {
+        let Some(process) = self.hosts[host].process.take() else {
+            return;
+        };
+        for (id, task) in &process.tasks {
+            if self.percent(50) {
+                self.carry_out_task(host, id, task);
+            }
+        }
+        self.hosts[host].paused_until = 0;
+        if process.seen.is_some() {
+            self.hosts[host].remembered = process.state;
+        }
+    }
+
+    pub(crate) fn set_lease(&mut self, host: usize, is_away: bool) {
+        let key = keys::of("leases", &self.hosts[host].document.id);
+        let write = if is_away {
+            set_for(key, AWAY, AWAY_LEASE)
+        } else {
+            set_for(key, &self.process(host).lease, LEASE)
+        };
+        self.write(host, Purpose::Other, plainly(vec![write]));
+    }
+
+    pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: Wake) {
+        let machine = &self.hosts[host];
+        if machine
+            .process
+            .as_ref()
+            .is_none_or(|process| process.number != number)
+        {
+            return;
+        }
+        if self.now < machine.paused_until {
+            return self.wake(host, machine.paused_until - self.now, wake);
+        }
+        match wake {
+            Wake::Renew => {
+                let key = keys::of("leases", &machine.document.id);
+                let lease = self.process(host).lease.clone();
+                self.send(host, Purpose::Renewal, Body::Renewal(key, lease, LEASE));
+                self.wake(host, RENEWAL, Wake::Renew);
+                self.publish(host);
+                self.notify(host);
+            }
+            Wake::Retake => self.set_lease(host, false),
+            Wake::RenewAnnouncer => self.renew_announcer_lease(host),
+            Wake::Follow => self.follow(host),
+            Wake::Look => self.look(host),
+            Wake::Publish => self.publish(host),
+            Wake::Done(id) => self.finish_task(host, &id),
+            Wake::Answer(purpose, answer) => self.hear(host, purpose, answer),
+        }
+    }
+
+    fn hear(&mut self, host: usize, purpose: Purpose, answer: Answer) {
+        match purpose {
+            Purpose::Scheduler => self.hear_as_scheduler(host, answer),
+            Purpose::Agent(id) => self.hear_as_agent(host, id, answer),
+            Purpose::Renewal if answer == Answer::Refused => self.set_lease(host, false),
+            Purpose::AnnouncerRenewal | Purpose::AnnouncerLease | Purpose::Announcer => {
+                self.hear_as_announcer(host, &purpose, answer);
+            }
+            Purpose::Renewal | Purpose::Other => {}
+        }
+    }
+
+    fn status(&self, host: usize) -> Write {
+        let machine = &self.hosts[host];
+        let mut status = HostStatus::default();
+        let images = machine.local.images.iter();
+        status.inventory.images = images.map(|id| (id.clone(), Vec::new())).collect();
+        status.inventory.reserved.memory = machine.own_memory;
+        let text = serde_json::to_string(&status).expect("a status");
+        Write::set(keys::of("status", &machine.document.id), text)
+    }
+
+    /// Tells of the host's images unless the state has them: a late write or a backup may have put an older status there.
+    fn publish(&mut self, host: usize) {
+        let machine = &self.hosts[host];
+        let process = machine.process.as_ref().expect("a process");
+        let status = process.state.status.get(&machine.document.id);
+        if status.is_some_and(|status| status.inventory.images.len() != machine.local.images.len()) {
+            self.write(host, Purpose::Other, plainly(vec![self.status(host)]));
+        }
+    }
+
+    /// The store has something that the process has not seen.
+    pub(crate) fn notify(&mut self, host: usize) {
+        let head = Some((self.keyspace.position, self.keyspace.epoch));
+        let Some(process) = &mut self.hosts[host].process else {
+            return;
+        };
+        if process.seen == head || std::mem::replace(&mut process.is_notified, true) {
+            return;
+        }
+        let mut delay = self.rng.u64(1..self.climate.lag);
+        if self.mishap(self.climate.flaky) {
+            delay += self.span(1..1_500);
+        }
+        self.wake(host, delay, Wake::Follow);
+    }
+
+    /// Takes some of the next events, which may end inside a transaction; or reads everything, at first and after a gap.
+    fn follow(&mut self, host: usize) {
+        let (head, epoch) = (self.keyspace.position, self.keyspace.epoch);
+        let seen = self.process(host).seen;
+        let next = seen
+            .filter(|seen| seen.1 == epoch)
+            .map(|(position, _)| position + 1);
+        let next = next.filter(|next| self.keyspace.version(*next).is_some());
+        let machine = &self.hosts[host];
+        let quorum = if next.is_none() { self.quorum_at } else { 0 };
+        let possible = machine.cut_until.max(machine.deaf_until).max(quorum);
+        if self.now < possible {
+            return self.wake(host, possible - self.now, Wake::Follow);
+        }
+        let position = match next {
+            Some(next) if self.percent(self.climate.halting) => self.rng.usize(next..=head),
+            Some(_) | None => head,
+        };
+        let state = Rc::clone(self.keyspace.version(position).expect("a version"));
+        let process = self.process(host);
+        if next.is_none() {
+            process.awaited = 0;
+        }
+        (process.state, process.seen, process.is_notified) = (state, Some((position, epoch)), false);
+        self.notify(host);
+        self.look(host);
+    }
+
+    pub(crate) fn look_after(&mut self, host: usize, delay: u64) {
+        let time = self.now + delay;
+        let process = self.hosts[host].process.as_mut();
+        if process.is_some_and(|process| process.looks.insert(time)) {
+            self.wake(host, delay, Wake::Look);
+        }
+    }
+
+    pub(crate) fn look(&mut self, host: usize) {
+        let now = self.now;
+        let process = self.process(host);
+        process.looks.retain(|time| *time > now);
+        if process.seen.is_some() {
+            self.schedule(host);
+            self.reconcile(host);
+        }
+        self.announce(host);
+    }
+
+    fn schedule(&mut self, host: usize) {
+        let now = self.now;
+        let process = self.process(host);
+        let is_paused = process
+            .pause
+            .is_some_and(|(version, end)| version == process.state.version && now < end);
+        if process.open > 0 || process.state.index < process.awaited || is_paused {
+            return;
+        }
+        let transactions = process.scheduler.decide(&process.state, now);
+        process.open = transactions.len();
+        if let Some(due) = process.scheduler.next_look() {
+            self.look_after(host, due - now);
+        }
+        for transaction in transactions {
+            self.write(host, Purpose::Scheduler, transaction);
+        }
+    }
+
+    fn hear_as_scheduler(&mut self, host: usize, answer: Answer) {
+        let (now, present) = (self.now, self.keyspace.epoch);
+        let process = self.process(host);
+        process.open -= 1;
+        match answer {
+            Answer::Applied(index, epoch) if epoch == present => process.awaited = process.awaited.max(index),
+            Answer::Applied(..) | Answer::Unknown => process.scheduler.doubt(),
+            Answer::Refused => {
+                process.pause = Some((process.state.version, now + PAUSE));
+                self.look_after(host, PAUSE);
+            }
+        }
+        if self.process(host).open == 0 {
+            self.schedule(host);
+        }
+    }
+}

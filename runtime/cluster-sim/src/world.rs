@@ -1,0 +1,224 @@
+//! All that a seed plays with, and the order in which things happen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+
+use berth_scheduler::{Local, State};
+use berth_wire::cluster::HostDocument;
+use fastrand::Rng;
+
+use crate::clients::Wish;
+use crate::invariants::Violation;
+use crate::keyspace::Keyspace;
+use crate::nemesis::Climate;
+use crate::network::{Answer, Message, Purpose};
+use crate::plant::Plant;
+use crate::process::Process;
+use crate::run::Options;
+
+/// Bytes in a gibibyte.
+pub(crate) const GIB: u64 = 1 << 30;
+
+/// A machine: what outlives its process.
+#[derive(Debug, Default)]
+pub(crate) struct Host {
+    pub(crate) document: HostDocument,
+    /// Bytes that the containers of its own socket have reserved.
+    pub(crate) own_memory: u64,
+    pub(crate) process: Option<Process>,
+    /// Its records and images; a process clears the failures when it starts.
+    pub(crate) local: Local,
+    /// The containers whose programs run.
+    pub(crate) running: BTreeSet<String>,
+    /// Those that start again after a reboot, when the cluster agrees.
+    pub(crate) waiting: BTreeSet<String>,
+    /// The state that its last process had, for what is bound.
+    pub(crate) remembered: Rc<State>,
+    /// It never comes back.
+    pub(crate) is_gone: bool,
+    pub(crate) paused_until: u64,
+    /// Nothing passes between it and the store.
+    pub(crate) cut_until: u64,
+    /// Its watch stalls, while its requests pass.
+    pub(crate) deaf_until: u64,
+    /// Its engine fails to fetch, create and start.
+    pub(crate) broken_until: u64,
+}
+
+/// What wakes a process.
+#[derive(Debug)]
+pub(crate) enum Wake {
+    Renew,
+    /// It finds out at once that its lease is missing.
+    Retake,
+    RenewAnnouncer,
+    Follow,
+    Look,
+    Publish,
+    Done(String),
+    Answer(Purpose, Answer),
+}
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// For the process of a host that has this number.
+    Wake(usize, u64, Wake),
+    Arrive(Rc<Message>, bool),
+    Boot(usize),
+    Load,
+    Poll(String),
+    Fault,
+    /// A backup is made, or the last one is restored.
+    Backup,
+    Strike(usize),
+}
+
+#[derive(Debug)]
+pub(crate) struct World {
+    pub(crate) now: u64,
+    pub(crate) rng: Rng,
+    pub(crate) climate: Climate,
+    pub(crate) plant: Option<Plant>,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) backup: Option<Keyspace>,
+    /// The store has no quorum before this time.
+    pub(crate) quorum_at: u64,
+    pub(crate) hosts: Vec<Host>,
+    /// What clients have asked for, by the id of the container.
+    pub(crate) wishes: BTreeMap<String, Wish>,
+    /// All is as asked, so that nothing may be written.
+    pub(crate) is_quiet: bool,
+    pub(crate) violation: Option<Violation>,
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) trace: Option<Vec<String>>,
+    queue: BTreeMap<(u64, u64), Event>,
+    serial: u64,
+}
+
+/// The position of a host, from its id.
+pub(crate) fn number_of(host: &str) -> usize {
+    let digits = host.trim_start_matches('h');
+    digits.parse().expect("the id of a host")
+}
+
+impl World {
+    pub(crate) fn new(options: Options) -> Self {
+        let mut rng = Rng::with_seed(options.seed);
+        let count = if options.is_large {
+            1_000
+        } else {
+            rng.usize(3..=12)
+        };
+        let hosts = (0..count).map(|number| Host {
+            document: HostDocument {
+                id: format!("h{number}"),
+                name: format!("h{number}"),
+                cpus: 4,
+                memory: rng.u64(3..=8) * GIB,
+                is_member: number < 3,
+                labels: [("disk".to_owned(), ["ssd", "hdd"][rng.usize(..2)].to_owned())].into(),
+                takes_containers: true,
+                ..HostDocument::default()
+            },
+            own_memory: rng.u64(..2) * GIB,
+            ..Host::default()
+        });
+        Self {
+            hosts: hosts.collect(),
+            now: 0,
+            climate: Climate::new(&mut rng, options.is_large),
+            rng,
+            plant: options.plant,
+            keyspace: Keyspace::default(),
+            backup: None,
+            quorum_at: 0,
+            wishes: BTreeMap::new(),
+            is_quiet: false,
+            violation: None,
+            counts: BTreeMap::new(),
+            trace: options.is_traced.then(Vec::new),
+            queue: BTreeMap::new(),
+            serial: 0,
+        }
+    }
+
+    /// A number that was not given before.
+    pub(crate) fn fresh(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    pub(crate) fn after(&mut self, delay: u64, event: Event) {
+        let key = (self.now + delay, self.fresh());
+        self.queue.insert(key, event);
+    }
+
+    /// Wakes the present process of a host, and no later one.
+    pub(crate) fn wake(&mut self, host: usize, delay: u64, wake: Wake) {
+        if let Some(process) = &self.hosts[host].process {
+            self.after(delay, Event::Wake(host, process.number, wake));
+        }
+    }
+
+    pub(crate) fn percent(&mut self, percent: u32) -> bool {
+        self.rng.u32(..100) < percent
+    }
+
+    /// Whether a fault of this likelihood happens; none does in the calm.
+    pub(crate) fn mishap(&mut self, percent: u32) -> bool {
+        self.now < self.climate.calm_at && self.percent(percent)
+    }
+
+    /// The length of a fault, which ends with the calm at the latest.
+    pub(crate) fn span(&mut self, range: Range<u64>) -> u64 {
+        self.rng
+            .u64(range)
+            .min(self.climate.calm_at.saturating_sub(self.now))
+    }
+
+    pub(crate) fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(format!("{:>6} {}", self.now, line()));
+        }
+    }
+
+    /// Counts and traces something that happens to a host or a container.
+    pub(crate) fn tell(&mut self, what: &'static str, whom: impl std::fmt::Display) {
+        self.count(what);
+        self.note(|| format!("{what}: {whom}"));
+    }
+
+    pub(crate) fn play_until(&mut self, end: u64) {
+        while self.violation.is_none() {
+            let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) else {
+                return self.pass_time(end);
+            };
+            let ((time, _), event) = entry.remove_entry();
+            self.pass_time(time);
+            match event {
+                Event::Wake(host, number, wake) => self.deliver(host, number, wake),
+                Event::Arrive(message, is_answered) => self.arrive(&message, is_answered),
+                Event::Boot(host) => self.start_process(host),
+                Event::Load => self.load(),
+                Event::Poll(id) => self.poll(&id),
+                Event::Backup => self.back_up_or_restore(),
+                Event::Fault => self.fault(),
+                Event::Strike(host) => self.strike(host),
+            }
+        }
+    }
+
+    /// Cluster time passes only while there is a quorum.
+    fn pass_time(&mut self, time: u64) {
+        self.keyspace.time += time.saturating_sub(self.now.max(self.quorum_at));
+        self.now = time;
+        if self.now >= self.quorum_at {
+            self.expire();
+        }
+    }
+}
