@@ -18,6 +18,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Plays the seeds on two threads, prints what happened in all of them, and returns that.
+#[expect(clippy::print_stdout, reason = "the summary is for who runs the test")]
 fn play(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(seeds.start);
     let work = || {

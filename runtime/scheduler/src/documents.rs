@@ -204,6 +204,10 @@ pub struct Failure {
 pub struct Eviction {
     /// A copy of a later generation stays.
     pub generation: u64,
+    /// The store had not heard that the container was made. A copy that a client has started stays then, and is claimed back:
+    /// the store has gone back to a backup.
+    #[serde(default)]
+    pub is_unmade: bool,
 }
 
 /// An operator wants a container on another host.

@@ -134,7 +134,10 @@ impl Agent<'_> {
     fn step(&self, state: &State, local: &Local, id: &str) -> Option<Step> {
         let copy = local.copies.get(id);
         if let Some(eviction) = state.eviction(self.host, id) {
-            if copy.is_some_and(|copy| copy.generation <= eviction.generation) {
+            let facts = copy.and_then(|copy| copy.facts.as_ref());
+            let is_spared =
+                eviction.is_unmade && facts.is_some_and(|facts| facts.activity != Activity::Created);
+            if !is_spared && copy.is_some_and(|copy| copy.generation <= eviction.generation) {
                 return Some(Step::Remove);
             }
             let key = keys::eviction(self.host, id);
@@ -281,9 +284,10 @@ impl Agent<'_> {
         let (place, plan) = (container.place.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.writes();
         writes.if_unchanged(id, container);
-        if let Some(old) = container.report.as_ref().map(|report| &report.place) {
+        if let Some(report) = &container.report {
+            let old = &report.place;
             if !plan.is_final {
-                writes.evict(id, old);
+                writes.evict_reported(id, report);
             } else if state.eviction(&old.host, id).is_none() {
                 writes.if_missing(keys::eviction(&old.host, id));
             } else if state.is_lost(&old.host) && !state.registrations.contains_key(&old.host) {

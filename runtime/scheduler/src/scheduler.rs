@@ -14,6 +14,7 @@ mod requests;
 mod round;
 mod timers;
 
+use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
 
 use crate::documents::Role;
@@ -120,18 +121,15 @@ impl Scheduler {
                     .has_lasted(Timer::Unanswered(term, request), UNANSWERED)
             });
         }
-        let rank = |id: &str| {
-            state
-                .hosts
-                .get(id)
-                .map(|host| (!host.is_member, host.since, &host.id))
-        };
-        let own = rank(&self.role.host);
-        let before = state
-            .hosts
-            .keys()
-            .filter(|id| state.is_ready(id) && rank(id) < own);
-        let turn = u64::try_from(before.count()).unwrap_or(LAST_TURN).min(LAST_TURN);
+        let own = state.hosts.get(&self.role.host).map(|host| rank(host));
+        let hosts = state.hosts.iter();
+        let before = hosts.filter(|(id, host)| Some(rank(host)) < own && state.is_ready(id));
+        let turn = (1..=LAST_TURN).zip(before).last().map_or(0, |(turn, _)| turn);
         self.timers.has_lasted(Timer::Vacant(term), turn * TURN)
     }
+}
+
+/// The order in which hosts become the scheduler: members of the store first, and then the oldest.
+fn rank(host: &HostDocument) -> (bool, i64, &str) {
+    (!host.is_member, host.since, &host.id)
 }

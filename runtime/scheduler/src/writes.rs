@@ -3,7 +3,7 @@
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Order, Place, Request};
+use crate::documents::{Eviction, Order, Place, Report, Request};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -92,8 +92,23 @@ impl Writes {
 
     /// The copy that was made for this place has to go.
     pub(crate) fn evict(&mut self, id: &str, place: &Place) -> &mut Self {
+        self.evict_as(id, place, false)
+    }
+
+    /// The same for the copy of a report, which may not have been made at all.
+    pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
+        self.evict_as(id, &report.place, report.facts.is_none())
+    }
+
+    fn evict_as(&mut self, id: &str, place: &Place, is_unmade: bool) -> &mut Self {
         let generation = place.generation;
-        self.set(keys::eviction(&place.host, id), &Eviction { generation })
+        self.set(
+            keys::eviction(&place.host, id),
+            &Eviction {
+                generation,
+                is_unmade,
+            },
+        )
     }
 
     /// Removes all documents of a container.
@@ -110,7 +125,7 @@ impl Writes {
     pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
         self.if_unchanged(id, container);
         if let Some(report) = &container.report {
-            self.evict(id, &report.place);
+            self.evict_reported(id, report);
         }
         self.forget(id)
     }

@@ -100,7 +100,13 @@ impl Timers {
     pub(super) fn losses(&mut self, state: &State) -> Losses {
         let mut losses = Losses::default();
         let mut old = 0;
-        for host in state.hosts.keys().filter(|host| state.is_lost(host)) {
+        // Both lists are sorted, and every host walks them at every change: that is cheaper than a look-up for each.
+        let mut leases = state.leases.keys().peekable();
+        for host in state.hosts.keys() {
+            while leases.next_if(|lease| *lease < host).is_some() {}
+            if leases.next_if_eq(&host).is_some() {
+                continue;
+            }
             if self.has_lasted(Timer::Lost(host.clone()), MASS_LOSS) {
                 old += 1;
                 continue;

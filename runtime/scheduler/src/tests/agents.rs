@@ -96,6 +96,29 @@ fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request(
 }
 
 #[test]
+fn a_running_copy_outlives_the_refusal_of_its_restored_request() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.stalled.insert("a");
+    cluster.write(&submit("web", &on("web", "a")));
+    cluster.wait(0);
+    cluster.act("a");
+    let restore = cluster.backup();
+    cluster.act("a");
+    cluster.facts("a", "web").activity = Activity::Running;
+    restore(&mut cluster);
+    cluster.broken = [("b", 400)].into();
+    cluster.lose(&["a"]);
+    assert!(cluster.state.containers.is_empty() && cluster.state.eviction("a", "web").is_some());
+    cluster.stalled.clear();
+    cluster.revive("a");
+    cluster.wait(0);
+    assert_eq!(
+        (cluster.row("web").host.as_str(), cluster.running("web")),
+        ("a", vec!["a"])
+    );
+}
+
+#[test]
 fn a_scheduler_in_doubt_begins_a_term_in_which_its_last_writes_are_void() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.write(&submit("web", &named("web")));
