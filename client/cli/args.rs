@@ -15,6 +15,7 @@ pub(crate) mod etcd;
 mod groups;
 mod hosts;
 mod keys;
+mod machine;
 mod notices;
 mod operations;
 mod register;
@@ -64,6 +65,10 @@ pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportWords, LockArgs, LookupArgs,
     LsArgs, MemberArgs, MemberCommand, MkArgs, PortChoice, RmArgs, RmdirArgs, SetArgs, StoreClient, TreeArgs,
     UpdateArgs, WatchArgs, WhyArgs, duration, port_choice,
+};
+pub(crate) use machine::{
+    DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNames,
+    MachineScpArgs, UserShell,
 };
 pub(crate) use notices::{HookUrl, NotifyArgs};
 pub(crate) use operations::{BackupArgs, ProxyArgs, RestoreArgs};

@@ -30,7 +30,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Servers", &["demo", "dev", "store", "engine", "proxy"]),
     (
         "Several hosts",
-        &["up", "join", "leave", "hosts", "drain", "rebalance"],
+        &["up", "join", "leave", "hosts", "machine", "drain", "rebalance"],
     ),
     (
         "Containers",

@@ -1,5 +1,6 @@
 //! `up`, `join`, `leave` and `hosts`: asked of the process that runs on this host.
 
+mod machine;
 mod moving;
 
 use std::path::Path;
@@ -26,8 +27,9 @@ pub(crate) async fn run(global: &Global, command: ClusterCommand) -> Outcome {
     match command {
         ClusterCommand::Up(args) => up(global, &args).await,
         ClusterCommand::Join(args) => join(global, args).await,
-        ClusterCommand::Leave => leave(global).await,
+        ClusterCommand::Leave { force } => leave(global, force).await,
         ClusterCommand::Hosts(args) => hosts(global, args).await,
+        ClusterCommand::Machine(command) => machine::run(global, command).await,
         ClusterCommand::Drain(args) => moving::drain(global, &args).await,
         ClusterCommand::Rebalance(args) => moving::rebalance(global, &args).await,
     }
@@ -106,8 +108,8 @@ fn say_what_two_can(hosts: &[HostRow]) {
     ));
 }
 
-async fn leave(global: &Global) -> Outcome {
-    client(global)?.leave().await?;
+async fn leave(global: &Global, force: bool) -> Outcome {
+    client(global)?.leave(force).await?;
     note("this host is on its own again; its containers go on");
     Ok(0)
 }

@@ -174,3 +174,45 @@ fn the_second_of_two_hosts_goes_on_alone_by_force() {
         .ok();
     expect_key(&hosts, 0, "after", "loss");
 }
+
+/// Without this a cluster of four that has lost one host would not bear the loss of a second.
+#[test]
+fn a_gateway_takes_the_place_of_a_member_that_stays_silent() {
+    need_root();
+    let soon = ["--replace-member-after", "1"];
+    let mut hosts = Hosts::start_with(&berth(), &[&[], &[], &[], &soon]);
+    put(&hosts, 1, "own", "before");
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    for at in 1..4 {
+        hosts
+            .berth(
+                at,
+                &["join", "--drop-keys", line.trim_start_matches("berth join ")],
+            )
+            .ok();
+    }
+    expect_voters(&hosts, 3);
+    let votes = |hosts: &Hosts, at| {
+        listed(hosts, at)
+            .iter()
+            .map(|row| row["has_vote"] == true)
+            .collect::<Vec<_>>()
+    };
+    hosts.process(1).kill();
+    until("host3 to vote", 2 * PATIENCE, || {
+        (votes(&hosts, 0) == [true, false, true, true]).then_some(())
+    });
+    hosts.process(2).kill();
+    put(&hosts, 3, "after", "losses");
+    hosts.begin(2, "host2");
+    hosts.begin(1, "host1");
+    expect_key(&hosts, 1, "after", "losses");
+    until("host1 to be back", PATIENCE, || {
+        let row = listed(&hosts, 0).remove(1);
+        (row["silent"].is_null() && row["host"]["is_member"] == false).then_some(())
+    });
+    // Nobody lets a host in that was removed, so that it cannot tell anybody that it leaves.
+    hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
+    hosts.berth(1, &["leave", "--force"]).ok();
+    expect_key(&hosts, 1, "own", "before");
+}

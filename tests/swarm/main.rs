@@ -5,6 +5,7 @@
 mod coming;
 mod failing_over;
 mod losing;
+mod machines;
 mod moving;
 mod placing;
 mod view;

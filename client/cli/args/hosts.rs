@@ -2,6 +2,8 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::machine::MachineCommand;
+
 /// Commands about hosts that belong together.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -11,10 +13,17 @@ pub(crate) enum ClusterCommand {
     ///
     /// Its containers go on, and the other hosts too. It has a store of its own again, with the keys from before it joined. The keys of
     /// the cluster stay with the cluster; the last host keeps them.
-    Leave,
+    Leave {
+        /// Also when the other hosts cannot be told: they have removed this one, or are gone
+        #[arg(short, long)]
+        force: bool,
+    },
     Hosts(HostsArgs),
     Drain(DrainArgs),
     Rebalance(RebalanceArgs),
+    /// Turn machines into hosts of the cluster, as docker-machine did
+    #[command(subcommand)]
+    Machine(MachineCommand),
 }
 
 /// Move the cluster's containers off a host, and place no new ones there

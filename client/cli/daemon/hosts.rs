@@ -72,6 +72,7 @@ impl HostStore {
             labels,
             facts: berth_docker_api::host_facts().await,
             bridge: args.engine.bridge.clone(),
+            replace_member_after: std::time::Duration::from_secs(args.replace_member_after),
         };
         let store = Arc::clone(&half) as Arc<dyn StoreHalf>;
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);

@@ -69,7 +69,9 @@ impl ProcessStore {
 
     /// Starts the first store of this process.
     pub(crate) async fn begin(&self, role: StoreRole) -> anyhow::Result<()> {
-        let config = self.config(role)?;
+        // The host becomes a gateway as soon as it has looked at its store.
+        let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
+        let config = self.config(role)?.filter(|_| !is_replaced);
         // A gateway serves there.
         let plain = config::node(&self.flags, &self.data_dir, Names::Berth)?.client_listen;
         let count = plain.len();
@@ -105,7 +107,7 @@ impl ProcessStore {
     fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
         let mut config = config::node(&self.flags, &self.data_dir, Names::Berth)?;
         match role {
-            StoreRole::Nothing => return Ok(None),
+            StoreRole::Nothing | StoreRole::Removed => return Ok(None),
             StoreRole::Alone(_) => {}
             StoreRole::Member(settings) => be_member(&mut config, settings, &self.pages)?,
         }
@@ -128,7 +130,7 @@ impl ProcessStore {
         }
         match &role {
             StoreRole::Member(settings) if settings.initial_cluster.is_some() => self.put_aside(BEFORE)?,
-            StoreRole::Alone(false) => self.bring_back()?,
+            StoreRole::Alone(false) | StoreRole::Removed => self.bring_back()?,
             StoreRole::Member(_) | StoreRole::Alone(true) | StoreRole::Nothing => {}
         }
         if let Some(mut config) = self.config(role)? {
@@ -254,6 +256,10 @@ impl StoreHalf for ProcessStore {
         // A store starts on the thread that asks for it; the others go on.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.exchange(to)));
         Box::pin(std::future::ready(exchanged.map_err(refused)))
+    }
+
+    fn was_removed(&self) -> bool {
+        Node::was_removed(&self.data_dir)
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {

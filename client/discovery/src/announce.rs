@@ -312,6 +312,10 @@ impl Announcer {
     }
 
     fn confirm(&self, containers: Registrations, is_carried_out: bool) {
+        if let Some(fencing) = &self.fencing {
+            let registered = self.known.ours.values().map(|key| key.container.clone());
+            fencing.registered.send_replace(Some(registered.collect()));
+        }
         match &self.confirmation {
             Some(confirmation) if is_carried_out => confirmation.carried_out(containers),
             Some(confirmation) => confirmation.given_up(containers),

@@ -226,3 +226,67 @@ pub struct JoinRequest {
     /// The keys of this host's own store are left behind.
     pub drop_keys: bool,
 }
+
+/// `machines/NAME`: a host that `berth machine` has set up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    /// Its name.
+    pub name: String,
+    /// The id that it has as a host.
+    pub host: String,
+    /// Where docker's clients reach it.
+    pub address: String,
+    /// The port of its engine.
+    pub engine_port: u16,
+    /// Names and addresses in its engine's certificate.
+    pub names: Vec<String>,
+    /// The folder with its settings and certificates.
+    pub settings: String,
+    /// How it is reached.
+    pub driver: MachineDriver,
+}
+
+/// How a machine is reached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum MachineDriver {
+    /// By ssh.
+    Generic {
+        /// What ssh is told.
+        ssh: SshAccess,
+    },
+    /// It is in namespaces of another host.
+    Local {
+        /// The id of that host.
+        owner: String,
+        /// The folder there with all its files.
+        folder: String,
+    },
+}
+
+impl MachineDriver {
+    /// What `--driver` calls it.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Generic { .. } => "generic",
+            Self::Local { .. } => "local",
+        }
+    }
+}
+
+/// What ssh is told; it chooses what is empty by itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SshAccess {
+    /// An address, or a name.
+    pub destination: String,
+    /// The user.
+    pub user: String,
+    /// The port.
+    pub port: Option<u16>,
+    /// The path of a private key, on the host that has made the machine.
+    pub key: String,
+    /// The same of a file with settings.
+    pub config: String,
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
 use berth_scheduler::AWAY;
 use berth_sdk::{EtcdClient, SdkError, SetOptions};
 use berth_wire::cluster::{HostDocument, HostStatus, Inventory};
@@ -34,10 +35,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const LONGEST: usize = 1 << 20;
 /// Images, volumes and networks that a host tells of; the others count only while it answers.
 const MOST_LISTED: usize = 1_000;
-
-/// The store's numbers for two refusals.
-const KEY_NOT_FOUND: u16 = 100;
-const COMPARE_FAILED: u16 = 101;
 
 /// Holds the lease of a host for as long as it runs.
 pub(crate) async fn hold_lease(store: EtcdClient, id: String, word: String) {

@@ -9,7 +9,7 @@
 //! One change happens at a time. What makes a host belong to the cluster, its document on the disk, is written last and removed first:
 //! a process that is killed in between finds itself on one of the two sides, and the same command can be given again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -30,6 +30,7 @@ use crate::copies::Fetching;
 use crate::copies::news::{News, listen as listen_to_engine};
 use crate::copies::records::Records;
 use crate::door::Door;
+use crate::engines::KeptConnections;
 use crate::entrance::Entrance;
 use crate::own_host::{Folder, OwnHost};
 use crate::refusal::Refusal;
@@ -67,6 +68,8 @@ pub struct ClusterSettings {
     pub facts: BTreeMap<String, String>,
     /// The engine's own bridge, which leads to no other host.
     pub bridge: String,
+    /// For how long a member of the store may be silent before a gateway takes its place.
+    pub replace_member_after: Duration,
 }
 
 /// What the tasks of a host share that belongs to a cluster.
@@ -86,6 +89,9 @@ pub(crate) struct Active {
     /// The engine's own socket.
     pub(crate) engine: PathBuf,
     pub(crate) records: Records,
+    /// See [`Fencing::registered`].
+    pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
+    pub(crate) kept: KeptConnections,
     pub(crate) news: News,
     pub(crate) fetching: Fetching,
     /// Containers of one group need the same network at the same moment.
@@ -139,6 +145,7 @@ impl Active {
             fencing: Fencing {
                 note: keys::of("registrations", &self.id),
                 fences: self.records.fences(),
+                registered: self.registered.clone(),
             },
         }
     }
@@ -334,6 +341,8 @@ impl Cluster {
             lease: random_word()?,
             engine: self.settings.engine.clone(),
             records: Records::open(&self.folder, &own.id)?,
+            registered: watch::Sender::default(),
+            kept: KeptConnections::default(),
             news: News::default(),
             fetching: Fetching::default(),
             making_network: tokio::sync::Mutex::default(),

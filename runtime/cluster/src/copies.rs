@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_discovery::announce::SHORT_ID;
 use berth_scheduler::{Agent, Failure, Step, bound_on};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -111,6 +112,7 @@ async fn carry_out(
     step: Step,
 ) -> Outcome {
     let done: Result<Vec<String>, Refusal> = match step {
+        Step::Write(_) if !is_released(&host, &id).await => return Outcome::default(),
         Step::Write(transaction) => {
             let mut views = host.view.clone();
             views.mark_unchanged();
@@ -157,6 +159,19 @@ async fn carry_out(
         failure,
         warnings: done.unwrap_or_default(),
     }
+}
+
+/// False while an evicted container may still be registered here: the next host would register it too.
+async fn is_released(host: &Active, id: &str) -> bool {
+    let is_evicted = host.view.borrow().eviction(&host.id, id).is_some();
+    // A later copy on this host has the same keys.
+    if !is_evicted || host.records.get(id).is_some() {
+        return true;
+    }
+    let mut registered = host.registered.subscribe();
+    let short = id.get(..SHORT_ID).unwrap_or(id);
+    let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
+    timeout(PAUSE, gone).await.is_ok()
 }
 
 /// Warnings of the engine, by container.

@@ -1,23 +1,41 @@
 //! Calls of the engine of any host: of this one by its socket, of the others by their entrances.
 
+use std::collections::HashMap;
 use std::io::ErrorKind;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_wire::cluster::HostDocument;
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use http_body_util::Empty;
+use hyper::client::conn::http1::SendRequest;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
+use tokio::time::timeout;
 
 use crate::cluster::Active;
-use crate::exchange::{Answer, ask};
+use crate::exchange::{Answer, ask, get, open};
 use crate::refusal::Refusal;
 use crate::state::place;
 use crate::ways::{Duplex, Purpose};
 
 /// Longest wait for the engine of this host, without which there is no answer at all.
 pub(crate) const OWN_ANSWER: Duration = Duration::from_secs(20);
+
+/// For each host, by its id and its address, one connection that has answered a question and rests. A handshake costs more than
+/// a list does, and `docker ps` needs one with every host.
+#[derive(Debug, Default)]
+pub(crate) struct KeptConnections(Mutex<Resting>);
+
+type Resting = HashMap<(String, String), SendRequest<Empty<Bytes>>>;
+
+impl KeptConnections {
+    fn all(&self) -> MutexGuard<'_, Resting> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Active {
     /// A connection with the engine of a host.
@@ -75,7 +93,44 @@ impl Active {
     /// Asks the engine of a host; `limit` is for other hosts.
     pub(crate) async fn ask(&self, id: &str, target: &str, limit: Duration) -> Result<Answer, Refusal> {
         let limit = if id == self.id { OWN_ANSWER } else { limit };
-        self.call(id, (Method::GET, target), &Value::Null, limit).await
+        let key = {
+            let view = self.view.borrow();
+            let address = view.hosts.get(id).map(|host| host.address.clone());
+            // The connection with a lost host is as good as dead, and a new one says so sooner.
+            address
+                .filter(|_| id == self.id || view.is_ready(id))
+                .map(|address| (id.to_owned(), address))
+        };
+        let no_answer = |why: &dyn std::fmt::Display| {
+            Refusal::unavailable(format!(
+                "{} does not answer: {why}",
+                self.view.borrow().host_name(id)
+            ))
+        };
+        let mut kept = key.as_ref().and_then(|key| self.kept.all().remove(key));
+        loop {
+            let is_new = kept.is_none();
+            let mut sender = match kept.take() {
+                Some(sender) => sender,
+                None => open(self.connect(id).await?)
+                    .await
+                    .map_err(|error| no_answer(&error))?,
+            };
+            match timeout(limit, get(&mut sender, target))
+                .await
+                .map_err(|late| no_answer(&late))?
+            {
+                Ok(answer) => {
+                    let mut all = self.kept.all();
+                    all.retain(|_, sender| !sender.is_closed());
+                    all.extend(key.map(|key| (key, sender)));
+                    return Ok(answer);
+                }
+                Err(error) if is_new => return Err(no_answer(&error)),
+                // The other side has closed it while it rested.
+                Err(_) => {}
+            }
+        }
     }
 
     /// A document of this host's engine; none if that has no such thing.

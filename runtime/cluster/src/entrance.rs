@@ -143,7 +143,8 @@ impl Entrance {
         let path = request.uri().path().to_owned();
         let stranger = || Refusal {
             status: 403,
-            message: "this host does not belong to the cluster: berth leave, and then berth join".to_owned(),
+            message: "this host does not belong to the cluster: berth leave --force, and then berth join"
+                .to_owned(),
         };
         match (path.as_str(), &caller.host) {
             (JOIN, _) => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
@@ -107,14 +107,35 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
+    let mut sender = open(stream).await?;
+    sender.send_request(request).await.map_err(io::Error::other)
+}
+
+/// Asks for a document on a connection that takes further requests afterwards.
+pub(crate) async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str) -> io::Result<Answer> {
+    let request = Request::builder()
+        .uri(target)
+        .header(header::HOST, "berth")
+        .body(Empty::new());
+    let request = request.map_err(io::Error::other)?;
+    sender.ready().await.map_err(io::Error::other)?;
+    whole(sender.send_request(request).await.map_err(io::Error::other)?).await
+}
+
+/// Speaks HTTP on a connection.
+pub(crate) async fn open<B>(stream: impl Duplex + 'static) -> io::Result<SendRequest<B>>
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+{
     let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(io::Error::other)?;
+    let (sender, connection) = handshake.map_err(io::Error::other)?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::trace!(%error, "a request to an engine was cut short");
         }
     });
-    sender.send_request(request).await.map_err(io::Error::other)
+    Ok(sender)
 }
 
 /// Gets something from one engine, and gives it to another one while it comes.

@@ -26,6 +26,7 @@ mod engines;
 mod entrance;
 mod exchange;
 mod join;
+mod machines;
 mod own_host;
 mod page;
 mod refusal;

@@ -6,9 +6,11 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use berth_discovery::announce::Fencing;
 use berth_sdk::EtcdClient;
+use berth_wire::cluster::HostDocument;
 use tokio::net::UnixListener;
 
 use crate::refusal::Refusal;
@@ -21,6 +23,9 @@ pub type Working<'a, T> = Pin<Box<dyn Future<Output = Result<T, Refusal>> + Send
 pub trait StoreHalf: Debug + Send + Sync {
     /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
     fn change(&self, to: StoreRole) -> Working<'_, ()>;
+
+    /// Whether the other members have removed the member of this host.
+    fn was_removed(&self) -> bool;
 
     /// The addresses for clients, those without TLS only.
     fn addresses(&self) -> Vec<SocketAddr>;
@@ -52,6 +57,8 @@ pub enum StoreRole {
     Member(MemberSettings),
     /// None: the addresses for clients are free for a [`crate::Relay`].
     Nothing,
+    /// The same for a member that was removed: its data is put away, and the host has what it had before it joined.
+    Removed,
 }
 
 /// Settings of a member beside those of the process.
@@ -105,10 +112,20 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     next.iter().take(places).any(|(_, id)| *id == own)
 }
 
+/// The member that a host is to replace: one that has been silent for so long, if this is the gateway that is longest there.
+pub(crate) fn to_replace<'a>(view: &'a View, own: &str, patience: Duration) -> Option<&'a HostDocument> {
+    let gateways = view
+        .hosts
+        .values()
+        .filter(|host| !host.is_member && view.is_ready(&host.id));
+    let first = gateways.min_by_key(|host| (host.since, &host.id))?;
+    let mut members = view.hosts.values().filter(|host| host.is_member);
+    let lost = members.find(|host| view.silent_for(&host.id).is_some_and(|silent| silent >= patience))?;
+    (first.id == own).then_some(lost)
+}
+
 #[cfg(test)]
 mod tests {
-    use berth_wire::cluster::HostDocument;
-
     use super::*;
 
     fn view(members: usize, others: usize) -> View {

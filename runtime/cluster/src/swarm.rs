@@ -59,12 +59,19 @@ impl Cluster {
             ("POST", ["swarm", "join"]) => {
                 async { self.join(&read::<JoinRequest>(body)?).await.and_then(found) }.await
             }
-            ("POST", ["swarm", "leave"]) => self.leave().await.map(|()| Value::Null),
+            ("POST", ["swarm", "leave"]) => self
+                .leave(
+                    ["force=1", "force=true", "force=True"]
+                        .iter()
+                        .any(|word| query.contains(word)),
+                )
+                .await
+                .map(|()| Value::Null),
             _ if self.active().is_none() => match path {
                 ["berth", "hosts"] => found(self.rows()),
                 ["berth", "placements", ..] => Ok(json!([])),
                 ["swarm" | "nodes", ..] => Err(no_cluster()),
-                ["berth", "hosts" | "strategy" | "moves", ..] => Err(Refusal::unavailable(
+                ["berth", "hosts" | "strategy" | "moves" | "machines", ..] => Err(Refusal::unavailable(
                     "this host belongs to no cluster: berth up makes one, berth join joins one",
                 )),
                 _ => return None,
@@ -95,13 +102,16 @@ impl Cluster {
         })
     }
 
-    /// Requests about placement; `None` for others.
+    /// Requests about placement and machines; `None` for others.
     async fn steer(&self, method: &str, path: &[&str], body: &[u8]) -> Result<Option<Value>, Refusal> {
         let active = self.active().ok_or_else(no_cluster)?;
         match (method, path) {
             ("GET", ["berth", "placements"]) => return found(active.placements(None)).map(Some),
             ("GET", ["berth", "placements", name]) => return found(active.placements(Some(name))).map(Some),
             ("GET", ["berth", "moves"]) => return found(active.moves()).map(Some),
+            ("GET", ["berth", "machines"]) => return found(active.machines().await?).map(Some),
+            ("POST", ["berth", "machines"]) => active.add_machine(&read(body)?).await?,
+            ("DELETE", ["berth", "machines", name]) => active.remove_machine(name).await?,
             ("POST", ["berth", "moves"]) => {
                 let wanted: MoveRow = read(body)?;
                 active

@@ -1,11 +1,13 @@
 //! How hosts reach each other: TLS 1.3 with certificates of the cluster's authority. The protocol that the caller names (ALPN) says
 //! who answers behind the port.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_tls::{Authorities, Clients, Pem, Servers, Shown, validity};
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
@@ -27,6 +29,9 @@ use crate::refusal::Refusal;
 
 /// Longest way to another host: a connection and a handshake. One that is there needs milliseconds.
 pub(crate) const LONGEST_WAY: Duration = Duration::from_millis(1_000);
+
+/// Sessions with one host that can be resumed.
+const TICKETS: usize = 8;
 
 /// Both directions of a connection.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -67,6 +72,8 @@ impl Purpose {
 struct Current {
     server: Arc<ServerConfig>,
     client: ClientConfig,
+    /// What resumes a session, by the place of its host.
+    tickets: Mutex<HashMap<String, Resumption>>,
 }
 
 /// The ways of a host that belongs to a cluster.
@@ -111,7 +118,16 @@ impl Ways {
 
     /// Calls a host at `HOST:PORT`.
     pub(crate) async fn call(&self, place: &str, purpose: Purpose) -> io::Result<TlsStream<TcpStream>> {
-        let mut config = self.current().client.clone();
+        let current = self.current();
+        let mut config = current.client.clone();
+        // All hosts are called by one name, under which each would replace the ticket of the one before.
+        config.resumption = {
+            let mut tickets = current.tickets.lock().unwrap_or_else(PoisonError::into_inner);
+            tickets
+                .entry(place.to_owned())
+                .or_insert_with(|| Resumption::in_memory_sessions(TICKETS))
+                .clone()
+        };
         config.alpn_protocols = vec![purpose.protocol().to_vec()];
         connect(place, config).await
     }
@@ -162,6 +178,7 @@ fn read(folder: &Folder) -> Result<Current, Refusal> {
     Ok(Current {
         server: Arc::new(server),
         client,
+        tickets: Mutex::default(),
     })
 }
 

@@ -11,6 +11,7 @@
 //! | `containers/ID/report`, `failure` | which host has the copy, and how that is; why it could not be made | the agent of its place |
 //! | `evictions/HOST.ID` | a copy that has to go | the scheduler, or the agent that replaces the copy |
 //! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
+//! | `machines/NAME` | how `berth machine` has set a host up | the host that was asked |
 //! | `names/NAME` | a name that a `rename` is about to give | the host that was asked |
 
 use berth_wire::cluster::DIRECTORY;

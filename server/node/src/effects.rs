@@ -63,6 +63,10 @@ pub(crate) struct Effects {
     pub(crate) peers: Peers,
     /// The membership is another than the one that `peers` follows.
     pub(crate) roster_changed: bool,
+    /// The member is the store of a host in a cluster of hosts.
+    pub(crate) is_of_host: bool,
+    /// The cluster has removed this member, whose replica takes no input any more.
+    pub(crate) is_removed: bool,
     /// A change of the membership that this member makes by itself, without an answer.
     pub(crate) chore: Option<RequestId>,
     /// Changes of the membership without an answer; one at a time is made, and the others are refused.
@@ -84,6 +88,8 @@ impl Effects {
             disk,
             hub: Hub::new(Arc::clone(&shared)),
             shared,
+            is_of_host: false,
+            is_removed: false,
             proposals: HashMap::new(),
             reads: HashMap::new(),
             times: TimeObserver::new(times),
@@ -242,10 +248,15 @@ impl Effects {
         }
     }
 
-    /// This member has no place in the cluster any more, and its directory is of no use to it.
-    fn end_removed(&self) -> ! {
+    /// This member has no place in the cluster any more, and its directory is of no use to it. The process of a host goes on:
+    /// it has an engine too, and exchanges the store by itself.
+    fn end_removed(&mut self) {
         if let Err(error) = self.disk.note_removal() {
             tracing::error!(error = %chain(&error), "the removal was not noted in the data directory");
+        }
+        self.is_removed = true;
+        if self.is_of_host {
+            return;
         }
         tracing::error!(
             "this member was removed from the cluster for ever; ending. To take part again it is added anew, and starts \

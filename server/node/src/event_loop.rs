@@ -237,6 +237,7 @@ impl EventLoop {
     }
 
     fn run(&mut self) {
+        self.effects.is_of_host = self.odd_voters.is_some();
         loop {
             let mut batch = Batch::default();
             if self.written.is_none() {
@@ -286,6 +287,7 @@ impl EventLoop {
         let due = self
             .replica
             .wakes_at()
+            .filter(|_| !self.effects.is_removed)
             .unwrap_or(self.next_tick)
             .min(self.next_tick);
         let left = due.saturating_sub(self.clock.now());

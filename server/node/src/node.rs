@@ -43,6 +43,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether the member of a data directory has heard that its cluster has removed it. It does not start again.
+    #[must_use]
+    pub fn was_removed(data_dir: &std::path::Path) -> bool {
+        crate::disk::Disk::holds_removed(data_dir)
+    }
+
     /// Starts a node; when it returns, clients are served. It must run in a Tokio runtime.
     ///
     /// With `force_new_cluster` the member leaves its cluster first. That is refused while a majority of it answers, or when

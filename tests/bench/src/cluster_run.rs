@@ -207,9 +207,14 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
             (cpu_seconds(processes[at]) - before[at]) * 100.0 / seconds as f64
         )
     };
+    let first = times[0];
     let rows = [
         (
-            "`ps`, one container on each host",
+            "`ps` for the first time, with a handshake for each host",
+            format!("{first:.1} ms"),
+        ),
+        (
+            "`ps` again within 30 s; one container on each host",
             format!("{:.1} ms", median(times)),
         ),
         (

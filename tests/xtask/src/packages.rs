@@ -77,6 +77,9 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     REGISTRY,
     SKOPEO,
     UMOCI,
+    package("openssh-client", "/usr/bin/ssh"),
+    package("openssh-server", "/usr/sbin/sshd"),
+    package("sudo", "/usr/bin/sudo"),
 ];
 
 /// What `cargo xtask bench` needs beside [`crate::peers`]: a load generator and servers of names.

@@ -1,6 +1,6 @@
 //! Containers that may move between hosts are registered by one host at a time: the store refuses the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_wire::registration::{Registration, Registrations};
@@ -18,6 +18,9 @@ pub struct Fencing {
     pub note: String,
     /// The fences, after each change.
     pub fences: watch::Receiver<Arc<Fences>>,
+    /// The short ids of the containers that may have keys, after each round; none before the first. Another host starts a container
+    /// when this one has none for it.
+    pub registered: watch::Sender<Option<BTreeSet<String>>>,
 }
 
 impl Fencing {

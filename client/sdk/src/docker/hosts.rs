@@ -1,6 +1,6 @@
 //! Hosts that belong together, at the socket of one of them.
 
-use berth_wire::cluster::{HostRow, JoinRequest, MoveRow, PlacementRow, SettingsChange, Strategy};
+use berth_wire::cluster::{HostRow, JoinRequest, Machine, MoveRow, PlacementRow, SettingsChange, Strategy};
 use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -59,6 +59,32 @@ impl EngineClient {
         refuse(&self.transport, &answer)
     }
 
+    /// The hosts that `berth machine` has set up, by their names.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn machines(&self) -> Result<Vec<Machine>, SdkError> {
+        self.get("/berth/machines", &Query::new()).await
+    }
+
+    /// Keeps the record of a machine in the cluster.
+    ///
+    /// # Errors
+    /// As every request; 409 when another one has its name.
+    pub async fn add_machine(&self, machine: &Machine) -> Result<(), SdkError> {
+        self.tell("/berth/machines", machine).await
+    }
+
+    /// Removes the record of a machine.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn remove_machine(&self, name: &str) -> Result<(), SdkError> {
+        let path = format!("{API}/berth/machines/{}", escape(name));
+        let answer = self.transport.send(Call::new(Method::DELETE, path)).await?;
+        refuse(&self.transport, &answer)
+    }
+
     /// Changes the labels or the availability of a host.
     ///
     /// # Errors
@@ -100,14 +126,17 @@ impl EngineClient {
         self.tell("/berth/moves", wanted).await
     }
 
-    /// Has the host leave its cluster.
+    /// Has the host leave its cluster; with `force` also when the others cannot be told.
     ///
     /// # Errors
     /// As every request.
-    pub async fn leave(&self) -> Result<(), SdkError> {
+    pub async fn leave(&self, force: bool) -> Result<(), SdkError> {
         let answer = self
             .transport
-            .send(Call::new(Method::POST, format!("{API}/swarm/leave")))
+            .send(Call::new(
+                Method::POST,
+                format!("{API}/swarm/leave?force={force}"),
+            ))
             .await?;
         refuse(&self.transport, &answer)
     }

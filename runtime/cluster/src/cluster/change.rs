@@ -359,8 +359,8 @@ impl Cluster {
     /// Leaves the cluster. Containers go on; the host has a store of its own again.
     ///
     /// # Errors
-    /// When the others could not go on without it.
-    pub async fn leave(&self) -> Result<(), Refusal> {
+    /// When the others cannot be told, unless it leaves `by_force`.
+    pub async fn leave(&self, by_force: bool) -> Result<(), Refusal> {
         let _changing = self.changing.lock().await;
         let active = self.active().ok_or_else(not_in_one)?;
         let own = active.own();
@@ -372,28 +372,41 @@ impl Cluster {
         if is_last {
             // Without a host nobody needs them; the other keys stay.
             drop(active.store.delete(DIRECTORY, &everything).await);
-            self.fall_back(own.is_member).await;
+            self.fall_back(true).await;
             return Ok(());
         }
         self.fall_silent();
         let left = async {
-            release_containers(&active).await?;
-            remove_documents(&active.store, &own.id).await
+            let told = async {
+                release_containers(&active).await?;
+                remove_documents(&active.store, &own.id).await
+            };
+            told.await.map_err(|error| {
+                Refusal::unavailable(format!(
+                    "the cluster's store does not answer, and would go on with this host: {}. If the others have removed it or are \
+                     gone: berth leave --force",
+                    error.chain()
+                ))
+            })?;
+            if own.is_member {
+                self.remove_member(&active, &own.name).await
+            } else {
+                Ok(())
+            }
         };
-        if let Err(error) = left.await {
-            self.begin_again(own).await;
-            return Err(Refusal::unavailable(format!(
-                "the cluster's store does not answer, and would go on with this host: {}",
-                error.chain()
-            )));
+        match left.await {
+            Ok(()) => {}
+            Err(refusal) if by_force => tracing::warn!(
+                reason = refusal.message,
+                "the host leaves without a word to the others"
+            ),
+            Err(refusal) => {
+                self.begin_again(own).await;
+                return Err(refusal);
+            }
         }
-        if own.is_member
-            && let Err(refusal) = self.remove_member(&active, &own.name).await
-        {
-            self.begin_again(own).await;
-            return Err(refusal);
-        }
-        self.fall_back(false).await;
+        // A gateway has never touched its own store.
+        self.fall_back(!own.is_member).await;
         Ok(())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_sdk::MembersError;
+use berth_wire::cluster::HostDocument;
 use tokio::time::{Instant, sleep};
 
 use super::{Active, Cluster};
@@ -16,7 +17,7 @@ use crate::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
 use crate::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
 use crate::refusal::Refusal;
 use crate::relay::Relay;
-use crate::roles::{MemberSettings, StoreRole, places, should_be_member};
+use crate::roles::{MemberSettings, StoreRole, places, should_be_member, to_replace};
 use crate::state::place;
 use crate::ways::Purpose;
 
@@ -127,11 +128,7 @@ impl Cluster {
         self.set_relay(None);
         if let Err(refusal) = self.half.change(StoreRole::Member(settings)).await {
             self.half.change(StoreRole::Nothing).await?;
-            let members = self.running().as_ref().map(|running| running.members.subscribe());
-            if let Some(members) = members {
-                let relay = Relay::start(&self.half.addresses(), Arc::clone(&active.ways), members).await?;
-                self.set_relay(Some(relay));
-            }
+            self.start_relay(active).await?;
             return Err(refusal);
         }
         active.change_own(|own| own.is_member = true)?;
@@ -143,6 +140,58 @@ impl Cluster {
         tracing::info!("the store of this host is a member of the cluster's now");
         // The upkeep tells it again if this fails.
         drop(write_host(&active.store, &active.document(), false).await);
+        Ok(())
+    }
+
+    /// Takes the place of a member that has been silent for long. The store goes on without that one first: a new member counts
+    /// towards the majority before it has caught up. [`Self::settle_role`] does the rest.
+    pub(super) async fn replace_lost_member(&self, active: &Active) -> Result<(), Refusal> {
+        let view = Arc::clone(&active.view.borrow());
+        let Some(lost) = to_replace(&view, &active.id, self.settings.replace_member_after) else {
+            return Ok(());
+        };
+        self.remove_member(active, &lost.name).await?;
+        let document = HostDocument {
+            is_member: false,
+            ..lost.clone()
+        };
+        let written = write_host(&active.store, &document, false).await;
+        written.map_err(|error| Refusal::unavailable(error.chain()))?;
+        tracing::warn!(
+            host = lost.name,
+            "a host has been silent for too long: another one takes its place in the store"
+        );
+        Ok(())
+    }
+
+    /// Goes on as a gateway when the others have replaced the member of this host.
+    pub(super) async fn give_way(&self, active: &Active) -> Result<(), Refusal> {
+        if !self.half.was_removed() {
+            return Ok(());
+        }
+        active.change_own(|own| own.is_member = false)?;
+        active.folder.remove_file(AUTHORITY_KEY)?;
+        if let Some(running) = self.running().as_ref() {
+            running.store_at.send_replace(None);
+        }
+        self.half.change(StoreRole::Removed).await?;
+        tracing::warn!("the others have replaced the member of this host: its store is a gateway now");
+        if self
+            .running()
+            .as_ref()
+            .is_some_and(|running| running.relay.is_some())
+        {
+            return Ok(());
+        }
+        self.start_relay(active).await
+    }
+
+    async fn start_relay(&self, active: &Active) -> Result<(), Refusal> {
+        let members = self.running().as_ref().map(|running| running.members.subscribe());
+        if let Some(members) = members {
+            let relay = Relay::start(&self.half.addresses(), Arc::clone(&active.ways), members).await?;
+            self.set_relay(Some(relay));
+        }
         Ok(())
     }
 

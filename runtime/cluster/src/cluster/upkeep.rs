@@ -126,6 +126,8 @@ impl Cluster {
         let Ok(_changing) = self.changing.try_lock() else {
             return Ok(());
         };
+        self.give_way(active).await?;
+        self.replace_lost_member(active).await?;
         self.settle_role(active).await
     }
 }
@@ -137,7 +139,7 @@ async fn tell(active: &Active) -> Result<(), Refusal> {
     let Some(known) = view.hosts.get(&active.id) else {
         if view.is_known {
             tracing::warn!(
-                "this host was removed from its cluster: berth leave, and then berth join with a new token"
+                "this host was removed from its cluster: berth leave --force, and then berth join with a new token"
             );
         }
         return Ok(());

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_discovery::error_codes::KEY_EXISTS;
 use berth_scheduler::keys;
 use berth_sdk::{DeleteOptions, SetOptions};
 use http::Method;
@@ -19,8 +20,6 @@ use crate::state::View;
 const CLAIM: u64 = 30;
 /// Longest wait until the cluster has heard that a container was removed or renamed.
 const HEARING: Duration = Duration::from_secs(5);
-/// The store's word for a key that is there.
-const KEY_EXISTS: u16 = 105;
 
 fn conflict(name: &str, holder: &str) -> Refusal {
     Refusal {

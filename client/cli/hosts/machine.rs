@@ -1,0 +1,258 @@
+//! `berth machine`: what docker-machine did, and the machine is a host of the cluster afterwards.
+//!
+//! A driver gives a root shell on the machine (`shell.rs`); everything that happens there is one script (`service.sh`). The records are
+//! in the cluster's store. Keys for ssh and the certificates of docker's client stay with the person who uses them.
+
+mod client_files;
+mod create;
+mod local;
+mod shell;
+mod show;
+
+use std::process::Command;
+
+use anyhow::{Context, anyhow, bail};
+use berth_sdk::EngineClient;
+use berth_wire::cluster::{Machine, MachineDriver};
+
+use crate::args::{Global, MachineCommand, MachineNames};
+use crate::docker::containers::client;
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::terminal::{confirms, note, print_line, report};
+use shell::Shell;
+
+pub(super) async fn run(global: &Global, command: MachineCommand) -> Outcome {
+    let machines = Machines::read(client(global)?).await;
+    let done = async { machines?.carry_out(global, command).await };
+    done.await.map_err(|error| Failure::new(FAILED, error))
+}
+
+/// The machines of the cluster that this host belongs to.
+struct Machines {
+    engine: EngineClient,
+    all: Vec<Machine>,
+    /// The id of this host.
+    own: String,
+}
+
+impl Machines {
+    async fn read(engine: EngineClient) -> anyhow::Result<Self> {
+        let hosts = engine.hosts().await?;
+        let own = hosts.into_iter().find(|row| row.is_own);
+        let own = own
+            .context("machines are hosts of a cluster, and this host belongs to none: berth up makes one")?;
+        Ok(Self {
+            all: engine.machines().await?,
+            own: own.host.id,
+            engine,
+        })
+    }
+
+    fn find(&self, name: &str) -> anyhow::Result<&Machine> {
+        let found = self.all.iter().find(|machine| machine.name == name);
+        found.with_context(|| format!("machine {name:?} does not exist: berth machine ls lists them"))
+    }
+
+    /// A machine that this host can work on.
+    fn reach(&self, name: &str) -> anyhow::Result<&Machine> {
+        let machine = self.find(name)?;
+        match &machine.driver {
+            MachineDriver::Local { owner, .. } if *owner != self.own => {
+                bail!("{name} is a local machine of another host: run this there")
+            }
+            MachineDriver::Local { .. } | MachineDriver::Generic { .. } => Ok(machine),
+        }
+    }
+
+    async fn carry_out(&self, global: &Global, command: MachineCommand) -> anyhow::Result<u8> {
+        match command {
+            MachineCommand::Create(args) => self.create(&args).await?,
+            MachineCommand::Ls(args) => return self.list(global, &args).await,
+            MachineCommand::Inspect { format, machine } => {
+                show::inspect(self.find(&machine.name)?, format.as_deref())?
+            }
+            MachineCommand::Status(machine) => {
+                print_line(self.state(self.find(&machine.name)?, &self.engine.hosts().await?))?
+            }
+            MachineCommand::Active => print_line(&self.active().context("no active machine found")?.name)?,
+            MachineCommand::Url(machine) => print_line(&show::url(self.find(&machine.name)?))?,
+            MachineCommand::Config(machine) => client_files::config(self.find(&machine.name)?)?,
+            MachineCommand::Env(args) => client_files::env(self, &args)?,
+            MachineCommand::Ssh { machine, command } => {
+                return end_of(Shell::of(self.reach(&machine)?)?.login(&command));
+            }
+            MachineCommand::Scp(args) => return end_of(shell::scp(self, &args)?),
+            MachineCommand::Ip(names) => {
+                return Ok(self.each(&names, |machine| Ok(print_line(&machine.address)?)));
+            }
+            MachineCommand::Start(names) => return Ok(self.each(&names, |one| start(self.reach(&one.name)?))),
+            MachineCommand::Stop(names) => {
+                return Ok(self.each(&names, |one| stop(self.reach(&one.name)?, true)));
+            }
+            MachineCommand::Kill(names) => {
+                return Ok(self.each(&names, |one| stop(self.reach(&one.name)?, false)));
+            }
+            MachineCommand::Restart(names) => {
+                return Ok(self.each(&names, |one| restart(self.reach(&one.name)?)));
+            }
+            MachineCommand::RegenerateCerts { machines, force } => {
+                if force
+                    || confirms(
+                        "Certificates that docker's clients have for these machines become void.\n",
+                        "nothing was changed",
+                    )?
+                {
+                    return Ok(self.each(&machines, |one| create::certify_anew(self.reach(&one.name)?)));
+                }
+            }
+            MachineCommand::Upgrade(names) => {
+                // The first failure ends it: the store has to keep its majority.
+                for name in &names.names {
+                    upgrade(self.reach(name)?)
+                        .with_context(|| format!("{name} was not upgraded, nor any machine after it"))?;
+                }
+            }
+            MachineCommand::Rm { machines, force, yes } => {
+                return self.remove_all(&machines, force, yes).await;
+            }
+        }
+        Ok(0)
+    }
+
+    /// Does something for each machine, also after a failure.
+    fn each(&self, names: &MachineNames, action: impl Fn(&Machine) -> anyhow::Result<()>) -> u8 {
+        let failures = names
+            .names
+            .iter()
+            .filter_map(|name| self.find(name).and_then(&action).err());
+        failures.fold(0, |_, error| {
+            report(&format!("{error:#}"));
+            FAILED
+        })
+    }
+
+    async fn remove_all(&self, names: &MachineNames, force: bool, yes: bool) -> anyhow::Result<u8> {
+        let question = format!(
+            "About to remove {}. A local machine is deleted with its volumes; any other leaves the cluster and keeps its containers.\n",
+            names.names.join(", ")
+        );
+        if !force && !yes && !confirms(&question, "nothing was removed")? {
+            return Ok(0);
+        }
+        let mut code = 0;
+        for name in &names.names {
+            match self.remove(name, force).await {
+                Ok(()) => print_line(&format!("Successfully removed {name}"))?,
+                Err(error) => {
+                    report(&format!("{error:#}"));
+                    code = FAILED;
+                }
+            }
+        }
+        Ok(code)
+    }
+
+    async fn remove(&self, name: &str, force: bool) -> anyhow::Result<()> {
+        let machine = self.find(name)?;
+        let is_in = async || {
+            Ok::<_, anyhow::Error>(
+                self.engine
+                    .hosts()
+                    .await?
+                    .iter()
+                    .any(|row| row.host.id == machine.host),
+            )
+        };
+        let mut removed = self.reach(name).map(drop);
+        if removed.is_ok() && is_in().await? {
+            removed = match &machine.driver {
+                // Its containers fail over.
+                MachineDriver::Local { .. } => Ok(self.engine.remove_host(&machine.host, true).await?),
+                MachineDriver::Generic { .. } => Shell::of(machine)?.service(&["berth", "leave"]).map(drop),
+            };
+        }
+        if matches!(machine.driver, MachineDriver::Local { .. }) {
+            removed = removed.and_then(|()| local::destroy(machine));
+        }
+        match removed {
+            Ok(()) => {}
+            Err(error) if !force => {
+                return Err(anyhow!(
+                    "{error:#}; -f removes {name} from the cluster all the same"
+                ));
+            }
+            Err(_) if is_in().await? => self.engine.remove_host(&machine.host, true).await?,
+            Err(_) => {}
+        }
+        self.engine.remove_machine(name).await?;
+        client_files::remove(machine)
+    }
+}
+
+/// Runs a program on the terminal; its exit code is ours.
+fn end_of(mut command: Command) -> anyhow::Result<u8> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let status = command
+        .status()
+        .with_context(|| format!("cannot run {program}"))?;
+    Ok(status
+        .code()
+        .and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(FAILED))
+}
+
+fn need_local(machine: &Machine, action: &str) -> anyhow::Result<()> {
+    match machine.driver {
+        MachineDriver::Local { .. } => Ok(()),
+        MachineDriver::Generic { .. } => bail!("{}: generic driver does not support {action}", machine.name),
+    }
+}
+
+fn start(machine: &Machine) -> anyhow::Result<()> {
+    need_local(machine, "start")?;
+    local::power_on(machine)?;
+    let shell = Shell::of(machine)?;
+    shell.service(&["name", &machine.name])?;
+    shell.service(&["start"])?;
+    note(&format!("Machine \"{}\" was started.", machine.name));
+    Ok(())
+}
+
+fn stop(machine: &Machine, is_gentle: bool) -> anyhow::Result<()> {
+    need_local(machine, if is_gentle { "stop" } else { "kill" })?;
+    if is_gentle {
+        local::shut_down(machine)?;
+    } else {
+        local::power_off(machine)?;
+    }
+    note(&format!(
+        "Machine \"{}\" was {}.",
+        machine.name,
+        if is_gentle { "stopped" } else { "killed" }
+    ));
+    Ok(())
+}
+
+fn restart(machine: &Machine) -> anyhow::Result<()> {
+    if matches!(machine.driver, MachineDriver::Local { .. }) {
+        return stop(machine, true).and_then(|()| start(machine));
+    }
+    Shell::of(machine)?.reboot()?;
+    note(&format!("Machine \"{}\" is restarting.", machine.name));
+    Ok(())
+}
+
+/// Replaces the program by this one. The containers run on, and the store answers there again before this returns.
+fn upgrade(machine: &Machine) -> anyhow::Result<()> {
+    let shell = Shell::of(machine)?;
+    create::check(&shell)?;
+    shell.install()?;
+    shell.service(&["restart"])?;
+    shell.service(&["settle"])?;
+    note(&format!(
+        "{} runs berth {}",
+        machine.name,
+        crate::docker::system::VERSION
+    ));
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! What docker's client needs for a machine: three files in the user's home, and the variables or flags that name them. The machine is
+//! its own authority, and whoever has a root shell there gets a certificate.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use berth_wire::cluster::Machine;
+
+use super::Machines;
+use super::shell::Shell;
+use super::show::url;
+use crate::args::{MachineEnvArgs, UserShell};
+use crate::terminal::print;
+
+/// In the order in which the machine prints them. The last one shows that all are there.
+const FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
+
+const VARIABLES: [&str; 4] = [
+    "DOCKER_TLS_VERIFY",
+    "DOCKER_HOST",
+    "DOCKER_CERT_PATH",
+    "DOCKER_MACHINE_NAME",
+];
+
+/// The folder has the host's id in its name: another machine may get the same name later.
+pub(super) fn folder(machine: &Machine) -> anyhow::Result<PathBuf> {
+    let home = std::env::home_dir().context("this user has no home for certificates")?;
+    let id: String = machine
+        .host
+        .chars()
+        .filter(char::is_ascii_hexdigit)
+        .take(12)
+        .collect();
+    Ok(home
+        .join(".berth/machines")
+        .join(format!("{}-{id}", machine.name)))
+}
+
+/// Gets a new certificate from the machine.
+pub(super) fn fetch(machine: &Machine) -> anyhow::Result<PathBuf> {
+    let printed = Shell::of(machine)?.service(&["credentials"])?;
+    let parts = printed
+        .split_terminator("=====\n")
+        .filter_map(|part| Some(&part[part.find("-----BEGIN")?..]));
+    let parts: Vec<&str> = parts.collect();
+    ensure!(
+        parts.len() == FILES.len(),
+        "{} has given no certificate",
+        machine.name
+    );
+    remove(machine)?;
+    let folder = folder(machine)?;
+    let write = || {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&folder)?;
+        FILES.iter().zip(&parts).try_for_each(|(name, text)| {
+            File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(folder.join(name))?
+                .write_all(text.as_bytes())
+        })
+    };
+    write().with_context(|| format!("cannot write to {}", folder.display()))?;
+    Ok(folder)
+}
+
+pub(super) fn remove(machine: &Machine) -> anyhow::Result<()> {
+    let folder = folder(machine)?;
+    match fs::remove_dir_all(&folder) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("cannot remove {}", folder.display()))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn present(machine: &Machine) -> anyhow::Result<String> {
+    let folder = folder(machine)?;
+    let folder = if folder.join(FILES[2]).exists() {
+        folder
+    } else {
+        fetch(machine)?
+    };
+    Ok(folder.to_string_lossy().into_owned())
+}
+
+pub(super) fn config(machine: &Machine) -> anyhow::Result<()> {
+    let folder = present(machine)?;
+    let files = ["tlscacert", "tlscert", "tlskey"].iter().zip(FILES);
+    let files: String = files
+        .map(|(flag, file)| format!("--{flag}=\"{folder}/{file}\"\n"))
+        .collect();
+    Ok(print(&format!("--tlsverify\n{files}-H={}\n", url(machine)))?)
+}
+
+pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<()> {
+    let login = std::env::var("SHELL").unwrap_or_default();
+    let shell = args.shell.unwrap_or(match login.rsplit('/').next() {
+        Some("fish") => UserShell::Fish,
+        Some("tcsh" | "csh") => UserShell::Tcsh,
+        _ => UserShell::Bash,
+    });
+    let Some(name) = args.name.as_ref().filter(|_| !args.unset) else {
+        ensure!(args.unset, "name a machine, or say --unset");
+        return Ok(print(&script(shell, [None; 4], "-u"))?);
+    };
+    let machine = machines.find(name)?;
+    let (url, folder) = (url(machine), present(machine)?);
+    Ok(print(&script(shell, ["1", &url, &folder, name].map(Some), name))?)
+}
+
+/// Lines that set the variables, or unset those without a value.
+fn script(shell: UserShell, values: [Option<&str>; 4], words: &str) -> String {
+    let escaped = |value: &str, signs: &str| -> String {
+        value
+            .chars()
+            .flat_map(|letter| signs.contains(letter).then_some('\\').into_iter().chain([letter]))
+            .collect()
+    };
+    let line = |(name, value): (&&str, Option<&str>)| match (shell, value) {
+        (UserShell::Bash, Some(value)) => format!("export {name}=\"{}\"\n", escaped(value, "\\\"$`")),
+        (UserShell::Bash, None) => format!("unset {name}\n"),
+        (UserShell::Fish, Some(value)) => format!("set -gx {name} \"{}\";\n", escaped(value, "\\\"$")),
+        (UserShell::Fish, None) => format!("set -e {name};\n"),
+        (UserShell::Tcsh, Some(value)) => format!("setenv {name} '{}';\n", value.replace('\'', "'\\''")),
+        (UserShell::Tcsh, None) => format!("unsetenv {name};\n"),
+    };
+    let lines: String = VARIABLES.iter().zip(values).map(line).collect();
+    lines
+        + &match shell {
+            UserShell::Bash => {
+                format!("# Run this command to configure your shell:\n# eval $(berth machine env {words})\n")
+            }
+            UserShell::Fish => {
+                format!("# Run this command to configure your shell:\n# eval (berth machine env {words})\n")
+            }
+            // Its interactive shell knows no comments.
+            UserShell::Tcsh => String::new(),
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_values_as_text() {
+        let odd = "/home/a \"b\" $HOME `id` \\";
+        let lines = script(UserShell::Bash, ["1", "tcp://a:1", odd, "m"].map(Some), "m");
+        let mut shell = std::process::Command::new("sh");
+        let done = shell
+            .args(["-c", "eval $1; printf %s \"$DOCKER_CERT_PATH\"", "sh", &lines])
+            .output();
+        assert_eq!(String::from_utf8_lossy(&done.expect("a shell").stdout), odd);
+    }
+}

@@ -1,0 +1,261 @@
+//! From an address to a host of the cluster. Each step can be done twice, so that a `create` that was cut short is simply repeated.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use anyhow::{Context, bail, ensure};
+use berth_wire::cluster::{HostRow, Machine, MachineDriver, SshAccess};
+use toml::{Table, Value};
+
+use super::shell::{Shell, ssh};
+use super::{Machines, client_files, local};
+use crate::args::{DriverName, MachineCreateArgs};
+use crate::terminal::note;
+
+/// The oldest Linux with all system calls that the engine needs.
+const OLDEST_KERNEL: (u32, u32) = (5, 12);
+
+/// The longest name: that of a host.
+const LONGEST_NAME: usize = 59;
+
+const UNIT: &str = "[Unit]
+Description=Berth: key-value store and container engine
+Wants=network-online.target
+After=network-online.target firewalld.service
+
+[Service]
+Type=notify
+ExecStart=/usr/local/bin/berth dev --config /etc/berth/berth.toml
+Restart=on-failure
+
+[Install]
+WantedBy=multi-user.target
+";
+
+impl Machines {
+    pub(super) async fn create(&self, args: &MachineCreateArgs) -> anyhow::Result<()> {
+        let name = &args.name;
+        let is_name = name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+            && name
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || "-.".contains(letter));
+        ensure!(
+            is_name && name.len() <= LONGEST_NAME,
+            "{name:?} is no name of a host: it has up to {LONGEST_NAME} letters, digits, dots and dashes"
+        );
+        ensure!(self.find(name).is_err(), "machine {name:?} already exists");
+        let mut machine = match args.driver {
+            DriverName::Generic => generic(args)?,
+            DriverName::Local => local::plan(self, name, &args.local_dir).await?,
+        };
+        machine.engine_port = args.generic_engine_port;
+        machine.names = [&machine.address, name, "localhost", "127.0.0.1"]
+            .map(str::to_owned)
+            .into();
+        machine.names.extend(args.tls_san.iter().cloned());
+        let made = self.provision(&mut machine, args).await;
+        if made.is_err() && args.driver == DriverName::Local {
+            // The first failure is the one to tell.
+            drop(local::destroy(&machine));
+        }
+        made?;
+        note(&format!(
+            "{name} is a host of the cluster. To connect docker to it alone, run: eval $(berth machine env {name})"
+        ));
+        Ok(())
+    }
+
+    async fn provision(&self, machine: &mut Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
+        let settings = settings(machine, args)?;
+        let hosts = self.engine.hosts().await?;
+        if args.driver == DriverName::Local {
+            local::power_on(machine)?;
+        }
+        let shell = Shell::of(machine)?;
+        let has_systemd = check(&shell)?;
+        let mut host = own_host(&shell);
+        match (&host, hosts.iter().find(|row| row.host.name == machine.name)) {
+            (Some(host), Some(named)) if *host == named.host.id => {}
+            (Some(_), _) => bail!(
+                "{} is a host of a cluster already: run berth leave there",
+                machine.address
+            ),
+            (None, Some(_)) => bail!(
+                "the cluster has a host {0} already: choose another name, or berth hosts rm {0}",
+                machine.name
+            ),
+            (None, None) => {}
+        }
+        note(&format!("copying berth to {}", machine.address));
+        shell.install()?;
+        shell.service(&["configure", &settings, UNIT])?;
+        shell.service(&["name", &machine.name])?;
+        shell.service(&["certify", &machine.names.join(",")])?;
+        shell.service(&["restart"])?;
+        if !has_systemd && args.driver == DriverName::Generic {
+            note(
+                "the machine has no systemd: after a reboot, start there: berth dev --config /etc/berth/berth.toml",
+            );
+        }
+        if host.is_none() {
+            let token = self.engine.join_token().await?;
+            let advertised = args
+                .advertise_addr
+                .iter()
+                .flat_map(|address| ["--advertise-addr", address]);
+            shell.service(
+                &["berth", "join", &token]
+                    .into_iter()
+                    .chain(advertised)
+                    .collect::<Vec<_>>(),
+            )?;
+            host = own_host(&shell);
+        }
+        let host = host.context("the machine has joined, and does not list itself")?;
+        machine.host = host;
+        self.engine.add_machine(machine).await?;
+        client_files::fetch(machine).map(drop)
+    }
+}
+
+/// The id that a machine has as a host; none if it belongs to no cluster, or has no berth.
+fn own_host(shell: &Shell<'_>) -> Option<String> {
+    let rows: Vec<HostRow> =
+        serde_json::from_str(&shell.service(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
+    rows.into_iter().find(|row| row.is_own).map(|row| row.host.id)
+}
+
+fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
+    let file = |flag: &str, file: &Option<PathBuf>| match file {
+        None => Ok(String::new()),
+        Some(file) => {
+            let found = file
+                .canonicalize()
+                .with_context(|| format!("{flag} {}", file.display()))?;
+            anyhow::Ok(found.to_string_lossy().into_owned())
+        }
+    };
+    let access = SshAccess {
+        destination: args
+            .generic_ip_address
+            .clone()
+            .context("the driver generic needs --generic-ip-address")?,
+        user: args.generic_ssh_user.clone().unwrap_or_default(),
+        port: args.generic_ssh_port,
+        key: file("--generic-ssh-key", &args.generic_ssh_key)?,
+        config: file("--generic-ssh-config", &args.generic_ssh_config)?,
+    };
+    // The address may be a name that only ssh's settings know.
+    let asked = ssh(&access, &["-G"])
+        .stdin(Stdio::null())
+        .output()
+        .context("cannot run ssh: is it installed?")?;
+    let settings = String::from_utf8_lossy(&asked.stdout);
+    let address = settings.lines().find_map(|line| line.strip_prefix("hostname "));
+    let address =
+        address.with_context(|| format!("ssh: {}", String::from_utf8_lossy(&asked.stderr).trim()))?;
+    Ok(Machine {
+        name: args.name.clone(),
+        host: String::new(),
+        address: address.to_owned(),
+        engine_port: 0,
+        names: Vec::new(),
+        settings: "/etc/berth".to_owned(),
+        driver: MachineDriver::Generic { ssh: access },
+    })
+}
+
+/// Refuses a machine on which this program cannot run; returns whether it has systemd.
+pub(super) fn check(shell: &Shell<'_>) -> anyhow::Result<bool> {
+    let name = &shell.machine.name;
+    let described = shell.service(&["describe"])?;
+    // A login may print a greeting first.
+    let [.., system, processor, release, manager, package] = described.lines().collect::<Vec<_>>()[..] else {
+        bail!("{name} does not say what it is: {described:?}");
+    };
+    let own = rustix::system::uname();
+    let own = own.machine().to_string_lossy();
+    ensure!(system == "Linux", "{name} runs {system}, and berth needs Linux");
+    ensure!(
+        processor == own,
+        "{name} has the architecture {processor}, and this berth is for {own}: install berth for {processor} there, and join with \
+         the line that berth up prints"
+    );
+    let mut numbers = release
+        .split(|letter: char| !letter.is_ascii_digit())
+        .map(|number| number.parse().unwrap_or(0));
+    let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    let (major, minor) = OLDEST_KERNEL;
+    ensure!(
+        version >= OLDEST_KERNEL,
+        "{name} has Linux {release}, and berth needs {major}.{minor}: upgrade its kernel"
+    );
+    ensure!(
+        package == "free" || matches!(shell.machine.driver, MachineDriver::Local { .. }),
+        "{name} has berth's package: join there with the line that berth up prints, or remove the package"
+    );
+    Ok(manager == "systemd")
+}
+
+/// The settings file of a machine.
+fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
+    let mut table = Table::new();
+    let mut add = |name: &str, value: &str| {
+        // A switch takes no text.
+        let value = value
+            .parse::<bool>()
+            .map_or_else(|_| Value::from(value), Value::from);
+        let all = match table.remove(name) {
+            None => value,
+            Some(Value::Array(mut all)) => {
+                all.push(value);
+                Value::Array(all)
+            }
+            Some(first) => Value::Array(vec![first, value]),
+        };
+        table.insert(name.to_owned(), all);
+    };
+    let everywhere = if machine.address.contains(':') {
+        "[::]"
+    } else {
+        "0.0.0.0"
+    };
+    add("listen", &format!("tcp://{everywhere}:{}", machine.engine_port));
+    add("tlsverify", "true");
+    for (name, file) in [
+        ("tlscacert", "ca"),
+        ("tlscert", "server"),
+        ("tlskey", "server-key"),
+    ] {
+        add(name, &format!("{}/tls/{file}.pem", machine.settings));
+    }
+    add("label", &format!("provider={}", machine.driver.name()));
+    for label in &args.engine_label {
+        ensure!(label.contains('='), "--engine-label {label:?}: write NAME=VALUE");
+        add("label", label);
+    }
+    args.engine_insecure_registry
+        .iter()
+        .for_each(|registry| add("insecure-registry", registry));
+    args.engine_registry_mirror
+        .iter()
+        .for_each(|mirror| add("registry-mirror", mirror));
+    if matches!(machine.driver, MachineDriver::Local { .. }) {
+        local::settings(machine)
+            .iter()
+            .for_each(|(name, value)| add(name, value));
+    }
+    for option in &args.engine_opt {
+        let (name, value) = option.split_once('=').unwrap_or((option, "true"));
+        add(name.trim_start_matches('-'), value);
+    }
+    Ok(table.to_string())
+}
+
+/// Gives a machine a new authority and certificate, and this user a new one too.
+pub(super) fn certify_anew(machine: &Machine) -> anyhow::Result<()> {
+    let shell = Shell::of(machine)?;
+    shell.service(&["certify", &machine.names.join(",")])?;
+    shell.service(&["restart"])?;
+    client_files::fetch(machine).map(drop)
+}

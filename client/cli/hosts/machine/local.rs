@@ -1,0 +1,134 @@
+//! The driver `local`: a machine in namespaces of this host, to try a cluster out. It shares the kernel and most files with this host,
+//! reaches no network beyond it, and has its own programs, data and log in one folder.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, bail};
+use berth_wire::cluster::{Machine, MachineDriver};
+
+use super::Machines;
+use super::shell::Shell;
+
+const SCRIPT: &str = include_str!("local.sh");
+
+/// The addresses of local machines but for their last part; that of the bridge ends in 1. `local.sh` has the same.
+const NET: &str = "198.19.255";
+
+fn folder(machine: &Machine) -> &str {
+    match &machine.driver {
+        MachineDriver::Local { folder, .. } => folder,
+        MachineDriver::Generic { .. } => "",
+    }
+}
+
+fn script(machine: &Machine, action: &str) -> anyhow::Result<String> {
+    let number = machine.address.rsplit('.').next().unwrap_or_default();
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", SCRIPT, "berth-machine", action, folder(machine), number])
+        .stdin(Stdio::null());
+    let done = command.output().context("cannot run sh")?;
+    if !done.status.success() {
+        let said = String::from_utf8_lossy(&done.stderr);
+        bail!(
+            "{}: {}\nA local machine needs root, and the packages iproute2 and util-linux",
+            machine.name,
+            said.trim()
+        );
+    }
+    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+}
+
+/// The record of a new one, in a new folder below `parent`.
+pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyhow::Result<Machine> {
+    let is_here = |machine: &&Machine| matches!(&machine.driver, MachineDriver::Local { owner, .. } if *owner == machines.own);
+    let here: Vec<&Machine> = machines.all.iter().filter(is_here).collect();
+    let hosts = machines.engine.hosts().await?;
+    if let Some(far) = hosts
+        .iter()
+        .find(|row| !row.is_own && here.iter().all(|machine| machine.host != row.host.id))
+    {
+        bail!(
+            "{} could not reach a local machine: those are for a cluster on one host",
+            far.host.name
+        );
+    }
+    let mut free = (2..=254).map(|number| format!("{NET}.{number}"));
+    let address = free.find(|address| here.iter().all(|machine| machine.address != *address));
+    let address = address.context("a host has 253 local machines at most")?;
+    let folder = std::path::absolute(parent.join(name))?;
+    let text = folder
+        .to_str()
+        .with_context(|| format!("{} is no UTF-8", folder.display()))?
+        .to_owned();
+    let mut builder = fs::DirBuilder::new();
+    // Removing the machine deletes its folder, so that it takes none that is there.
+    let made = fs::create_dir_all(parent).and_then(|()| builder.mode(0o700).create(&folder));
+    made.with_context(|| format!("cannot make {text}"))?;
+    Ok(Machine {
+        name: name.to_owned(),
+        host: String::new(),
+        address,
+        engine_port: 0,
+        names: Vec::new(),
+        settings: format!("{text}/etc"),
+        driver: MachineDriver::Local {
+            owner: machines.own.clone(),
+            folder: text,
+        },
+    })
+}
+
+/// Settings that keep it apart from this host, with which it shares its files and its cgroups.
+pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
+    let folder = folder(machine);
+    // The folder tells machines of the same name apart that two clusters have on one host.
+    let sum = folder
+        .bytes()
+        .fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+    [
+        ("data-dir", format!("{folder}/data")),
+        ("cgroup-parent", format!("berth-{}-{sum:08x}", machine.name)),
+    ]
+}
+
+/// The number of its first process; none if it is stopped.
+pub(super) fn first_process(machine: &Machine) -> Option<String> {
+    script(machine, "pid").ok()
+}
+
+pub(super) fn power_on(machine: &Machine) -> anyhow::Result<()> {
+    script(machine, "up").map(drop)
+}
+
+pub(super) fn power_off(machine: &Machine) -> anyhow::Result<()> {
+    script(machine, "down").map(drop)
+}
+
+/// Stops its containers, and then the machine.
+pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
+    let [(_, data), (_, cgroup)] = settings(machine);
+    let engine = format!("{data}/engine");
+    if let Ok(shell) = Shell::of(machine)
+        && Path::new(&engine).exists()
+    {
+        shell.service(&["clear", "--data-dir", &engine, "--cgroup-parent", &cgroup])?;
+    }
+    power_off(machine)
+}
+
+/// Deletes it with all its data.
+pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
+    let folder = folder(machine);
+    if !Path::new(folder).exists() {
+        return Ok(());
+    }
+    // One that was killed has left cgroups, which only its engine knows.
+    let cleared = power_on(machine).and_then(|()| shut_down(machine));
+    power_off(machine)?;
+    fs::remove_dir_all(folder).with_context(|| format!("cannot remove {folder}"))?;
+    cleared
+}

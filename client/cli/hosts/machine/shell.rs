@@ -1,0 +1,250 @@
+//! A shell on a machine: by the system's ssh, with its keys, its agent and its settings, or by the namespaces of a local machine.
+
+use std::fs::File;
+use std::process::{Command, Output, Stdio};
+
+use anyhow::{Context, anyhow, bail};
+use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
+
+use super::{Machines, local};
+use crate::args::MachineScpArgs;
+
+const SERVICE: &str = include_str!("service.sh");
+
+/// Runs a script as root, with sudo if need be, and asks nothing.
+const AS_ROOT: &str = r#"if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
+
+/// A machine that does not answer is given up after ten seconds, also in the middle of a command.
+const SSH_OPTIONS: [&str; 4] = [
+    "ConnectTimeout=10",
+    "ServerAliveInterval=5",
+    "ServerAliveCountMax=2",
+    "StrictHostKeyChecking=accept-new",
+];
+
+/// ssh's exit code for a failure of its own.
+const SSH_FAILED: i32 = 255;
+
+#[derive(Debug)]
+pub(super) struct Shell<'a> {
+    pub(super) machine: &'a Machine,
+    way: Way<'a>,
+}
+
+#[derive(Debug)]
+enum Way<'a> {
+    Ssh(&'a SshAccess),
+    /// The number of the machine's first process.
+    Namespaces(String),
+}
+
+/// The options that ssh and scp share.
+fn options(access: &SshAccess) -> Vec<String> {
+    let mut words: Vec<String> = SSH_OPTIONS
+        .iter()
+        .flat_map(|option| ["-o", option])
+        .map(str::to_owned)
+        .collect();
+    // The record is the cluster's, and the files are those of whoever made it: elsewhere ssh takes its usual ones.
+    for (flag, file) in [("-F", &access.config), ("-i", &access.key)] {
+        if std::path::Path::new(file).exists() {
+            words.extend([flag.to_owned(), file.clone()]);
+        }
+    }
+    words
+}
+
+/// ssh up to the name of the machine.
+pub(super) fn ssh(access: &SshAccess, flags: &[&str]) -> Command {
+    let mut command = Command::new("ssh");
+    command.args(options(access)).args(flags);
+    if !access.user.is_empty() {
+        command.args(["-l", &access.user]);
+    }
+    if let Some(port) = access.port {
+        command.args(["-p", &port.to_string()]);
+    }
+    command.args(["--", &access.destination]);
+    command
+}
+
+impl<'a> Shell<'a> {
+    pub(super) fn of(machine: &'a Machine) -> anyhow::Result<Self> {
+        let way = match &machine.driver {
+            MachineDriver::Generic { ssh } => Way::Ssh(ssh),
+            MachineDriver::Local { .. } => Way::Namespaces(
+                local::first_process(machine)
+                    .with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))?,
+            ),
+        };
+        Ok(Self { machine, way })
+    }
+
+    fn enter(pid: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args([
+            "--target", pid, "--net", "--uts", "--ipc", "--mount", "--pid", "--",
+        ]);
+        // The variables of whoever asks are not meant for the machine.
+        let kept = ["PATH", "HOME", "TERM", "LANG"]
+            .into_iter()
+            .filter_map(|name| Some((name, std::env::var_os(name)?)));
+        command.env_clear().envs(kept);
+        command
+    }
+
+    /// A shell for a person, or a command line for it.
+    pub(super) fn login(&self, words: &[String]) -> Command {
+        let mut command = match &self.way {
+            Way::Ssh(access) => ssh(access, &[]),
+            Way::Namespaces(pid) => {
+                let mut command = Self::enter(pid);
+                command.arg("sh").args((!words.is_empty()).then_some("-c"));
+                command
+            }
+        };
+        command.args((!words.is_empty()).then(|| words.join(" ")));
+        command
+    }
+
+    fn script(&self, words: &[&str], input: Stdio) -> anyhow::Result<Output> {
+        let settings = self.machine.settings.as_str();
+        let all = [
+            &["sh", "-c", AS_ROOT, "sh", SERVICE, "berth-machine", settings],
+            words,
+        ]
+        .concat();
+        let mut command = match &self.way {
+            Way::Ssh(access) => {
+                let mut command = ssh(access, &["-T", "-o", "BatchMode=yes"]);
+                command.arg(shlex::try_join(all)?);
+                command
+            }
+            Way::Namespaces(pid) => {
+                let mut command = Self::enter(pid);
+                command.args(all);
+                command
+            }
+        };
+        let program = command.get_program().to_string_lossy().into_owned();
+        command
+            .stdin(input)
+            .output()
+            .with_context(|| format!("cannot run {program}: is it installed?"))
+    }
+
+    /// Does one action of `service.sh`; returns what it prints.
+    pub(super) fn service(&self, words: &[&str]) -> anyhow::Result<String> {
+        self.printed(&self.script(words, Stdio::null())?)
+    }
+
+    /// Copies this program to the machine.
+    pub(super) fn install(&self) -> anyhow::Result<()> {
+        let program = File::open("/proc/self/exe").context("cannot read berth's own executable")?;
+        let done = self.script(&["install"], program.into())?;
+        self.printed(&done).map(drop).map_err(|error| {
+            if format!("{error}").contains("GLIBC") {
+                anyhow!("{error}\nThis berth needs a newer C library than the machine has: build berth on a system as old as that")
+            } else {
+                error
+            }
+        })
+    }
+
+    pub(super) fn reboot(&self) -> anyhow::Result<()> {
+        // Else a machine that cannot be reached would pass for one that has gone down before it could answer.
+        self.service(&["describe"])?;
+        let done = self.script(&["reboot"], Stdio::null())?;
+        if done.status.code() == Some(SSH_FAILED) {
+            Ok(())
+        } else {
+            self.printed(&done).map(drop)
+        }
+    }
+
+    fn printed(&self, done: &Output) -> anyhow::Result<String> {
+        if done.status.success() {
+            return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
+        }
+        let said = String::from_utf8_lossy(&done.stderr);
+        let lines = said
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with("Warning: Permanently added"));
+        let said = lines.collect::<Vec<_>>().join("\n");
+        let said = if said.is_empty() {
+            done.status.to_string()
+        } else {
+            said
+        };
+        let step = next_step(&said, done.status.code() == Some(SSH_FAILED));
+        bail!(
+            "{}: {said}{}",
+            self.machine.name,
+            step.map(|step| format!("\n{step}")).unwrap_or_default()
+        )
+    }
+}
+
+/// What helps against a failure that ssh or sudo has told of.
+fn next_step(said: &str, is_of_ssh: bool) -> Option<&'static str> {
+    if !is_of_ssh {
+        return said.contains("sudo:").then_some(
+            "Log in as root (--generic-ssh-user root), or let the user run sudo without a password (NOPASSWD in /etc/sudoers)",
+        );
+    }
+    Some(if said.contains("Permission denied") {
+        "Name a key that the machine accepts with --generic-ssh-key, or add it to your agent (ssh-add); ssh-copy-id installs one"
+    } else if said.contains("Host key verification failed") {
+        "If the machine was installed anew, remove its old key with ssh-keygen -R"
+    } else {
+        "Check the address and --generic-ssh-port, that sshd runs there, and that no firewall closes its port"
+    })
+}
+
+/// scp between this host and machines, whose files are `NAME:PATH`.
+pub(super) fn scp(machines: &Machines, args: &MachineScpArgs) -> anyhow::Result<Command> {
+    let mut command = Command::new("scp");
+    command
+        .arg("-3")
+        .args(args.recursive.then_some("-r"))
+        .args(args.quiet.then_some("-q"));
+    let mut files = Vec::new();
+    for file in [&args.source, &args.target] {
+        let Some((name, path)) = file.split_once(':').filter(|(name, _)| !name.contains('/')) else {
+            files.push(file.clone());
+            continue;
+        };
+        let (user, name) = name.split_once('@').unwrap_or(("", name));
+        match Shell::of(machines.reach(name)?)?.way {
+            Way::Namespaces(pid) => files.push(format!("/proc/{pid}/root/{path}")),
+            Way::Ssh(access) => {
+                command.args(options(access));
+                files.push(scp_uri(access, user, path));
+            }
+        }
+    }
+    command.arg("--").args(files);
+    Ok(command)
+}
+
+/// The one form in which each of two machines can have its own port.
+fn scp_uri(access: &SshAccess, user: &str, path: &str) -> String {
+    let user = if user.is_empty() { &access.user } else { user };
+    let user = if user.is_empty() {
+        String::new()
+    } else {
+        format!("{user}@")
+    };
+    let host = &access.destination;
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.clone()
+    };
+    let port = access.port.map(|port| format!(":{port}")).unwrap_or_default();
+    format!(
+        "scp://{user}{host}{port}/{}",
+        path.replace('%', "%25").replace('+', "%2B")
+    )
+}

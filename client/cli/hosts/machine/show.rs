@@ -1,0 +1,155 @@
+//! Machines in docker-machine's tables and documents.
+
+use anyhow::{anyhow, bail};
+use berth_wire::cluster::{HostRow, Machine, MachineDriver};
+use serde_json::{Value, json};
+
+use super::{Machines, client_files, local};
+use crate::args::{Global, MachineLsArgs, Output};
+use crate::exit::Failure;
+use crate::format::{Format, Row};
+use crate::terminal::{print, print_line};
+
+const TITLES: [(&str, &str); 8] = [
+    ("Name", "NAME"),
+    ("Active", "ACTIVE"),
+    ("DriverName", "DRIVER"),
+    ("State", "STATE"),
+    ("URL", "URL"),
+    ("Swarm", "SWARM"),
+    ("DockerVersion", "DOCKER"),
+    ("Error", "ERRORS"),
+];
+
+pub(super) fn url(machine: &Machine) -> String {
+    let Machine {
+        address, engine_port, ..
+    } = machine;
+    if address.contains(':') {
+        format!("tcp://[{address}]:{engine_port}")
+    } else {
+        format!("tcp://{address}:{engine_port}")
+    }
+}
+
+fn plain(failure: Failure) -> anyhow::Error {
+    failure.error.unwrap_or_else(|| anyhow!("the reader has gone"))
+}
+
+impl Machines {
+    /// The machine that docker's client would speak to.
+    pub(super) fn active(&self) -> Option<&Machine> {
+        let host = std::env::var("DOCKER_HOST").ok()?;
+        self.all.iter().find(|machine| url(machine) == host)
+    }
+
+    pub(super) fn state(&self, machine: &Machine, hosts: &[HostRow]) -> &'static str {
+        let is_local = matches!(machine.driver, MachineDriver::Local { .. });
+        match hosts.iter().find(|row| row.host.id == machine.host) {
+            _ if is_local && self.reach(&machine.name).is_ok() && local::first_process(machine).is_none() => {
+                "Stopped"
+            }
+            Some(row) if row.silent.is_some() => "Timeout",
+            Some(_) => "Running",
+            None => "Error",
+        }
+    }
+
+    pub(super) async fn list(&self, global: &Global, args: &MachineLsArgs) -> anyhow::Result<u8> {
+        let hosts = self.engine.hosts().await?;
+        let mut rows = Vec::new();
+        for machine in &self.all {
+            let host = hosts.iter().find(|row| row.host.id == machine.host);
+            let state = self.state(machine, &hosts);
+            if !is_wanted(machine, state, host, &args.filter)? {
+                continue;
+            }
+            let values = [
+                machine.name.clone(),
+                if self.active() == Some(machine) { "*" } else { "-" }.to_owned(),
+                machine.driver.name().to_owned(),
+                state.to_owned(),
+                url(machine),
+                host.map_or("", |row| if row.host.is_member { "member" } else { "gateway" })
+                    .to_owned(),
+                host.map_or_else(|| "Unknown".to_owned(), |row| format!("v{}", row.host.version)),
+                if host.is_none() {
+                    "it has left the cluster"
+                } else {
+                    ""
+                }
+                .to_owned(),
+            ];
+            rows.push(TITLES.iter().map(|(word, _)| *word).zip(values).collect::<Row>());
+        }
+        if global.output == Output::Json {
+            let rows = rows.into_iter().map(|row| row.into_iter().collect::<Value>());
+            print_line(&rows.collect::<Value>().to_string())?;
+            return Ok(0);
+        }
+        let columns = TITLES.map(|(word, _)| format!("{{{{.{word}}}}}")).join("\t");
+        let format = match &args.format {
+            _ if args.quiet => "{{.Name}}".to_owned(),
+            Some(format) => format.clone(),
+            None => format!("table {columns}"),
+        };
+        Format::new(&format)
+            .and_then(|format| format.print(&TITLES, rows))
+            .map_err(plain)?;
+        Ok(0)
+    }
+}
+
+/// Of the filters of one kind any may fit, and each kind has to.
+fn is_wanted(
+    machine: &Machine,
+    state: &str,
+    host: Option<&HostRow>,
+    filters: &[String],
+) -> anyhow::Result<bool> {
+    let mut kinds = std::collections::BTreeMap::<&str, bool>::new();
+    for filter in filters {
+        let (kind, wanted) = filter.split_once('=').unwrap_or((filter, ""));
+        let fits = match kind {
+            "driver" => machine.driver.name() == wanted,
+            "state" => state.eq_ignore_ascii_case(wanted),
+            "name" => machine.name.contains(wanted),
+            "label" => {
+                let mut labels = host
+                    .into_iter()
+                    .flat_map(|row| row.host.labels.iter().chain(&row.settings.labels));
+                labels.any(|(name, value)| format!("{name}={value}") == wanted)
+            }
+            _ => bail!("--filter {filter:?}: the filters are driver, state, name and label"),
+        };
+        *kinds.entry(kind).or_default() |= fits;
+    }
+    Ok(kinds.into_values().all(|fits| fits))
+}
+
+pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result<()> {
+    let folder = client_files::folder(machine)?;
+    let file = |name: &str| folder.join(name).to_string_lossy().into_owned();
+    let mut driver = json!({ "IPAddress": machine.address, "MachineName": machine.name, "EnginePort": machine.engine_port });
+    match &machine.driver {
+        MachineDriver::Generic { ssh } => {
+            (driver["SSHUser"], driver["SSHKeyPath"]) = (json!(ssh.user), json!(ssh.key));
+            driver["SSHPort"] = json!(ssh.port.unwrap_or(22));
+        }
+        MachineDriver::Local { folder, .. } => driver["StorePath"] = json!(folder),
+    }
+    let document = json!({
+        "ConfigVersion": 3, "Name": machine.name, "DriverName": machine.driver.name(), "Driver": driver, "HostID": machine.host,
+        "HostOptions": { "AuthOptions": { "CaCertPath": file("ca.pem"), "ClientCertPath": file("cert.pem"),
+            "ClientKeyPath": file("key.pem"), "ServerCertSANs": machine.names } },
+    });
+    match format {
+        Some(format) => print(
+            &Format::new(format)
+                .and_then(|format| format.document(&document))
+                .map_err(plain)?,
+        )?,
+        None => print_line(&serde_json::to_string_pretty(&document)?)?,
+    }
+    Ok(())
+}

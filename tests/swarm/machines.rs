@@ -1,0 +1,314 @@
+//! `berth machine`: a real sshd in namespaces becomes a host of the cluster, and so do local machines.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use berth_harness::{Finished, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until};
+
+use crate::{PATIENCE, berth, door, expect_key, host_of, listed, put, sleeper, took};
+
+/// Longest a command may take.
+const LONG: Duration = Duration::from_secs(120);
+
+/// A system of its own for sshd: changes of /etc and of the places that berth is installed in stay inside, and everything ends with
+/// the first process. `admin` may use sudo, and `guest` may not.
+const SYSTEM: &str = r#"
+    mkdir "$1/etc"; mount -t tmpfs tmpfs "$1/etc"; mkdir "$1/etc/upper" "$1/etc/work"
+    mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/etc/upper,workdir=$1/etc/work" /etc
+    for place in /run /usr/local/bin /var/log; do mount -t tmpfs -o mode=755 tmpfs $place; done
+    mkdir /run/sshd; mkdir -m 777 /run/open; cp "$1/authorized" /etc/authorized; chmod 644 /etc/authorized
+    for user in admin:4711 guest:4712; do
+        echo "${user%:*}:x:${user#*:}:65534::/:/bin/sh" >> /etc/passwd; echo "${user%:*}:*:1::::::" >> /etc/shadow
+    done
+    printf 'Defaults !fqdn\nadmin ALL=(ALL) NOPASSWD: ALL\n' > /etc/sudoers.d/admin
+    /usr/sbin/sshd -D -e -f /dev/null -h "$1/host-key" -o AuthorizedKeysFile=/etc/authorized -o StrictModes=no -o UsePAM=no \
+        -o PasswordAuthentication=no -o 'Subsystem=sftp internal-sftp' -o PermitUserRC=no &
+    wait"#;
+
+/// A person at the first host, with a home of their own.
+struct Operator<'a> {
+    hosts: &'a Hosts,
+    home: Scratch,
+}
+
+impl Operator<'_> {
+    /// Runs a line of a shell, in which `berth` is the first host's.
+    fn line(&self, line: &str) -> Finished {
+        let program = std::path::Path::new(env!("CARGO_BIN_EXE_berth"))
+            .parent()
+            .unwrap();
+        let mut command = Command::new("bash");
+        command
+            .args(["-ec", line])
+            .env_clear()
+            .env(
+                "PATH",
+                format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", program.display()),
+            )
+            .env("HOME", self.home.path())
+            .env(
+                "BERTH_HOST",
+                format!("unix://{}", self.hosts.path(0, "berth.sock").display()),
+            )
+            .current_dir(self.home.path());
+        self.hosts.lan.on(0, || run(&mut command, LONG))
+    }
+}
+
+/// Runs a line when it is dropped, also after a failure.
+struct Finally<'a>(&'a Operator<'a>, String);
+
+impl Drop for Finally<'_> {
+    fn drop(&mut self) {
+        self.0.line(&self.1);
+    }
+}
+
+/// Starts sshd on a host of the network, with keys for the operator. Two of them lead to a system that pretends to be another.
+fn sshd(operator: &Operator<'_>, lan: &Lan, at: u8) -> Process {
+    let keys = r#"
+        for key in host-key key stranger i686 old; do ssh-keygen -q -t ed25519 -N '' -f $key; done
+        cp key.pub authorized
+        echo "command=\"setarch i686 sh -c \\\"\$SSH_ORIGINAL_COMMAND\\\"\" $(cat i686.pub)" >> authorized
+        echo "command=\"setarch --uname-2.6 sh -c \\\"\$SSH_ORIGINAL_COMMAND\\\"\" $(cat old.pub)" >> authorized
+        printf 'UserKnownHostsFile %s/known\nIdentitiesOnly yes\nHost box\nHostName 192.0.2.2\nUser admin\n' "$PWD" > config"#;
+    operator.line(keys).ok();
+    let mut command = Command::new("unshare");
+    command.args([
+        "--uts",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        "sh",
+        "-ec",
+        SYSTEM,
+        "sh",
+    ]);
+    let sshd = lan.on(at, || {
+        Process::start(command.arg(operator.home.path()), &operator.home.join("sshd.log"))
+    });
+    until("sshd", PATIENCE, || {
+        sshd.output().contains("Server listening").then_some(())
+    });
+    sshd
+}
+
+/// docker/machine#1890: without a working key, create waited for ever.
+fn expect_failures(operator: &Operator<'_>, create: &str) {
+    for (flags, said, step) in [
+        (
+            "--generic-ssh-key stranger",
+            "Permission denied (publickey",
+            "--generic-ssh-key",
+        ),
+        (
+            "--generic-ssh-key missing",
+            "--generic-ssh-key missing",
+            "No such file",
+        ),
+        (
+            "--generic-ssh-key key --generic-ssh-user guest",
+            "sudo: a password is required",
+            "NOPASSWD",
+        ),
+        (
+            "--generic-ssh-key key --generic-ssh-port 23",
+            "Connection refused",
+            "--generic-ssh-port",
+        ),
+        (
+            "--generic-ssh-key i686",
+            "the architecture i686",
+            "install berth for i686",
+        ),
+        ("--generic-ssh-key old", "has Linux 2.6", "upgrade its kernel"),
+    ] {
+        let (time, failed) = took(|| operator.line(&format!("{create} {flags} box")));
+        assert!(
+            failed.code == 1 && failed.stderr.contains(said) && failed.stderr.contains(step),
+            "{failed:?}"
+        );
+        assert!(time < Duration::from_secs(15), "{flags}: {time:?}");
+    }
+    assert!(
+        operator
+            .line(&format!("{create} --generic-ssh-key key host0"))
+            .stderr
+            .contains("has a host host0 already")
+    );
+    assert!(
+        operator
+            .line(&format!("{create} 'a;b'"))
+            .stderr
+            .contains("is no name of a host")
+    );
+    assert_eq!(operator.line("berth machine ls -q").ok(), "");
+}
+
+#[test]
+fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 2);
+    assert!(hosts.process(1).stop().success(), "only its network is needed");
+    let operator = Operator {
+        hosts: &hosts,
+        home: Scratch::new(),
+    };
+    assert!(operator.line("berth machine ls").stderr.contains("berth up"));
+    hosts.berth(0, &["up"]).ok();
+    let _sshd = sshd(&operator, &hosts.lan, 1);
+    let own = operator.home.name();
+    let data = operator.home.join("data");
+    let create = format!(
+        "berth machine create -d generic --generic-ip-address box --generic-ssh-config config --engine-label storage=ssd \
+         --engine-opt cgroup-parent={own} --engine-opt data-dir={}",
+        data.display()
+    );
+    let finally = Finally(
+        &operator,
+        format!(
+            "ssh -F config -i key box 'sudo sh -c \"kill \\$(cat /run/berth-service.pid); until berth engine --stop-containers \
+             --until-stdin-ends --listen-dns= --cgroup-parent {own} --data-dir {}/engine; do [ -e /usr/local/bin/berth ] || exit; \
+             sleep 0.2; done\"'",
+            data.display()
+        ),
+    );
+    expect_failures(&operator, &create);
+    let (time, made) = took(|| operator.line(&format!("{create} --generic-ssh-key key box")));
+    made.ok();
+    println!("create took {time:?}");
+    assert!(
+        time < berth_harness::rounds(LONG, Duration::from_secs(30)),
+        "{time:?}"
+    );
+    assert!(
+        operator
+            .line(&format!("{create} --generic-ssh-key key box"))
+            .stderr
+            .contains("already exists")
+    );
+    sleeper(&door(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
+    let started =
+        "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
+    let before = operator.line(started).ok().to_owned();
+    for (line, printed) in [
+        (
+            "eval $(berth machine env box); berth machine active; eval $(berth machine env -u); echo $DOCKER_HOST-",
+            "box\n-",
+        ),
+        (
+            "eval docker $(berth machine config box) ps -q --filter name=none",
+            "",
+        ),
+        (
+            "berth machine ls --filter label=storage=ssd -f '{{.Name}} {{.DriverName}} {{.State}} {{.URL}}'",
+            "box generic Running tcp://192.0.2.2:2376",
+        ),
+        (
+            "berth machine ip box; berth machine inspect -f '{{.Driver.SSHPort}}' box",
+            "192.0.2.2\n22",
+        ),
+        ("berth machine ssh box uname -n", "box"),
+        (
+            "echo x > file; berth machine scp -q file 'box:/run/open/a b+'; berth machine scp -q 'box:/run/open/a b+' back; cat back",
+            "x",
+        ),
+        // A colleague has no files, and the same key.
+        (
+            "export HOME=$PWD/other; eval $(berth machine env box); docker ps --format '{{.Names}}'",
+            "db",
+        ),
+        (
+            "berth machine regenerate-certs -f box; eval $(HOME=$PWD/other berth machine env box); docker ps 2>&- || echo void",
+            "void",
+        ),
+    ] {
+        assert_eq!(operator.line(line).ok(), printed, "{line}");
+    }
+    assert!(
+        operator
+            .line("berth machine stop box")
+            .stderr
+            .contains("generic driver does not support stop")
+    );
+    operator.line("berth machine upgrade box").ok();
+    assert_eq!(operator.line(started).ok(), before, "its containers run on");
+    assert_eq!(
+        operator.line("berth machine rm -y box").ok(),
+        "Successfully removed box"
+    );
+    until("one host", PATIENCE, || {
+        (listed(&hosts, 0).len() == 1).then_some(())
+    });
+    assert_eq!(
+        fs::read_dir(operator.home.join(".berth/machines"))
+            .unwrap()
+            .count(),
+        0
+    );
+    drop(finally);
+    Leftovers::of(&[&own]).expect_none();
+}
+
+#[test]
+fn local_machines_make_a_cluster_on_one_host() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 1);
+    hosts.join_all();
+    let operator = Operator {
+        hosts: &hosts,
+        home: Scratch::new(),
+    };
+    let _finally = Finally(
+        &operator,
+        "berth machine start host1 host2 || true; berth machine rm -f host1 host2".to_owned(),
+    );
+    let create = "berth machine create -d local --local-dir machines";
+    let refused = operator.line(&format!("{create} --engine-opt nonsense=1 host1"));
+    assert!(
+        refused.stderr.contains("nonsense") && !operator.home.join("machines/host1").exists(),
+        "{refused:?}"
+    );
+    operator.line(&format!("{create} host1; {create} host2")).ok();
+    put(&hosts, 0, "shared", "yes");
+    assert_eq!(
+        operator
+            .line("berth machine ssh host2 berth get --quorum /shared")
+            .ok(),
+        "yes"
+    );
+    let copied =
+        "echo x > file; berth machine scp file host1:/run/file; berth machine ssh host1 cat /run/file";
+    assert_eq!(operator.line(copied).ok(), "x");
+    let docker = door(&hosts, 0);
+    sleeper(
+        &docker,
+        "db",
+        "--restart always -v data:/data -e constraint:node==host1",
+    )
+    .ok();
+    sleeper(&docker, "web", "--restart always -e constraint:node==~host2").ok();
+    assert_eq!(
+        operator
+            .line("berth machine kill host1; berth machine status host1")
+            .ok(),
+        "Stopped"
+    );
+    operator.line("berth machine start host1").ok();
+    until("db after the power cut", PATIENCE, || {
+        (docker.run(&["exec", "db", "true"]).code == 0).then_some(())
+    });
+    crate::expect_why(&hosts, 0, "web", "keeps its image ready");
+    operator.line("berth machine rm -y host2").ok();
+    until("web on another host", PATIENCE, || {
+        (docker.run(&["exec", "web", "true"]).code == 0).then_some(())
+    });
+    assert_ne!(host_of(&docker, "web"), 2);
+    operator.line("berth machine rm -y host1").ok();
+    expect_key(&hosts, 0, "shared", "yes");
+    let left = operator.line("ls machines; ip -o link | grep -c berth-m || true; find /sys/fs/cgroup -maxdepth 2 -name 'berth-host[12]-*'");
+    assert_eq!(left.ok(), "0");
+}
