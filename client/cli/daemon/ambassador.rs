@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use berth_dns::DatagramPort;
-use berth_engine::relay_places;
+use berth_relay::{Port, RelayPlaces};
 use berth_sdk::EtcdClient;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
@@ -45,12 +45,6 @@ pub(crate) struct Ambassador {
     _beside: JoinSet<()>,
 }
 
-/// A port that is taken.
-enum Listener {
-    Streams(TcpListener),
-    Datagrams(DatagramPort),
-}
-
 impl Ambassador {
     /// Takes the ports, and begins to pass on what comes.
     pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<Self> {
@@ -59,7 +53,7 @@ impl Ambassador {
             patience: Duration::from_secs(args.wait.into()),
             drain: Duration::from_secs(args.drain_time.into()),
         };
-        let places = relay_places();
+        let places = RelayPlaces::of_process();
         let tcp = places.tcp.at_most(args.max_connections as usize);
         let mut found = Vec::new();
         for (wanted, listen) in listens(args)? {
@@ -73,8 +67,8 @@ impl Ambassador {
                     protocol: wanted.protocol,
                 };
                 let places = match &listener {
-                    Listener::Streams(_) => tcp.for_port(),
-                    Listener::Datagrams(_) => places.udp.for_port(),
+                    Port::Streams(_) => tcp.for_port(),
+                    Port::Datagrams(_) => places.udp.for_port(),
                 };
                 let route = Route::new(services.clone(), target, address.to_string(), bounds, places);
                 tracing::info!(service = wanted.name, listen = %address, "ambassador ready");
@@ -101,11 +95,7 @@ impl Ambassador {
         for (listener, route) in found {
             let late = Arc::clone(&route);
             beside.spawn(async move { late.cut_late().await });
-            let stopped = stopped.clone();
-            match listener {
-                Listener::Streams(listener) => clients.spawn(streams::serve(listener, route, stopped)),
-                Listener::Datagrams(socket) => clients.spawn(datagrams::serve(socket, route, stopped)),
-            };
+            clients.spawn(lead(listener, route, stopped.clone()));
         }
         Ok(Self {
             routes,
@@ -126,6 +116,14 @@ impl Ambassador {
     }
 }
 
+/// Leads the clients of a port to a service until `stopped` says so, and returns when the last connection has ended.
+async fn lead(port: Port, route: Arc<Route>, stopped: watch::Receiver<bool>) {
+    match port {
+        Port::Streams(listener) => streams::serve(listener, route, stopped).await,
+        Port::Datagrams(socket) => datagrams::serve(socket, route, stopped).await,
+    }
+}
+
 /// Each service with the text of its address.
 fn listens(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&WantedService, &str)>> {
     let all = args.services.iter().map(|wanted| {
@@ -141,16 +139,16 @@ fn listens(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&WantedService, &str)>>
     all.collect()
 }
 
-async fn bind(address: SocketAddr, protocol: &str) -> anyhow::Result<(Listener, SocketAddr)> {
+async fn bind(address: SocketAddr, protocol: &str) -> anyhow::Result<(Port, SocketAddr)> {
     let failed = || format!("--listen {address}");
     Ok(if protocol == "udp" {
         let socket = UdpSocket::bind(address).await.with_context(failed)?;
         let address = socket.local_addr()?;
-        (Listener::Datagrams(DatagramPort::new(socket)?), address)
+        (Port::Datagrams(DatagramPort::new(socket)?), address)
     } else {
         let listener = TcpListener::bind(address).await.with_context(failed)?;
         let address = listener.local_addr()?;
-        (Listener::Streams(listener), address)
+        (Port::Streams(listener), address)
     })
 }
 

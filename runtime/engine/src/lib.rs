@@ -21,6 +21,7 @@ pub use berth_registry::{
     Credentials, CredentialsError, Registries, RegistryErrorKind, RegistryOptions, Upload, WebFile,
     login_key, named_from_header, named_to_header, searched_registry,
 };
+pub use berth_relay::{Places, RelayPlaces};
 
 pub use builder::BuildEvent;
 pub use host::attached::{Attached, AttachedOutput};
@@ -28,9 +29,7 @@ pub use host::directories::Paths;
 pub use host::dns::Residents;
 pub use host::logs::{LogOptions, details as log_details};
 pub use host::pieces::Pieces;
-pub use host::relays::{
-    DatagramService, accept_streams, pass_on, prepare_stream, relay_datagrams, relay_places,
-};
+pub use host::relays::relay_port;
 pub use host::stats::Sample;
 pub use host::transfers::{Patience, TransferPlaces};
 pub use host::volumes::Volume;
@@ -50,7 +49,6 @@ pub use model::lifecycle::Grace;
 pub use model::names::SHORT_ID;
 pub use model::network_failure::NetworkFailure;
 pub use model::networks::{Network, Network6, PSEUDO, pseudo};
-pub use model::places::{Places, RelayPlaces};
 pub use model::processes::ViewError;
 pub use model::registration::{
     Confirmation, Confirmations, InstanceState, RegisteredPort, Registration, Registrations,

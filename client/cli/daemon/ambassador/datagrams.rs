@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_dns::DatagramPort;
-use berth_engine::{DatagramService, relay_datagrams};
+use berth_relay::{DatagramService, connect_datagrams, relay_datagrams};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -83,11 +83,5 @@ async fn dial(place: &Place) -> io::Result<UdpSocket> {
             found.next().ok_or(io::ErrorKind::NotFound)?
         }
     };
-    let own = match address {
-        SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-    };
-    let socket = UdpSocket::bind((own, 0)).await?;
-    socket.connect(address).await?;
-    Ok(socket)
+    connect_datagrams(address).await
 }

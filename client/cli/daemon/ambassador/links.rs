@@ -4,17 +4,15 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use berth_dns::DatagramPort;
-use berth_engine::{Places, Protocol, RelaySocket, ServicePort, Services};
+use berth_engine::{Places, Protocol, RelaySocket, ServicePort, Services, relay_port};
 use berth_sdk::EtcdClient;
-use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::balance::{PortRule, Target};
+use super::lead;
 use super::route::{Bounds, Route};
-use super::{datagrams, streams};
 use berth_discovery::announce::services_directory;
 use berth_discovery::services::{SharedServices, follow};
 
@@ -117,15 +115,7 @@ impl Services for StoreLinks {
             // It goes on until the engine drops it.
             let (_go_on, stopped) = watch::channel(false);
             let served = async {
-                match socket {
-                    RelaySocket::Streams(listener) => {
-                        streams::serve(TcpListener::from_std(listener)?, Arc::clone(&route), stopped).await;
-                    }
-                    RelaySocket::Datagrams(socket) => {
-                        let port = DatagramPort::new(UdpSocket::from_std(socket)?)?;
-                        datagrams::serve(port, Arc::clone(&route), stopped).await;
-                    }
-                }
+                lead(relay_port(socket)?, Arc::clone(&route), stopped).await;
                 Ok::<(), std::io::Error>(())
             };
             tokio::select! {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_engine::Places;
+use berth_relay::Places;
 
 use super::balance::{Balance, Target};
 use super::figures::{Figures, count};

@@ -1,36 +1,22 @@
 //! Ports that are published on IPv6 addresses, as far as the kernel cannot lead them: to `::1`, and to containers that have
-//! only an IPv4 address. The engine passes on what comes. Whoever else passes something on does it with the same parts.
-
-mod clients;
-mod datagrams;
-mod streams;
+//! only an IPv4 address. The engine passes on what comes.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_dns::DatagramPort;
 use berth_exec::RelaySocket;
-use rustix::process::{Resource, getrlimit};
-use tokio::net::{TcpListener, UdpSocket};
+use berth_relay::{Port, RelayPlaces};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::model::places::RelayPlaces;
-use datagrams::ContainerPort;
-pub use datagrams::{DatagramService, relay_datagrams};
-pub use streams::{accept_streams, pass_on, prepare_stream};
-
 /// How long the end of a relay is waited for. It only has to close its sockets; if that takes longer, the ports are taken
 /// for a moment after they were said to be free.
 const END: Duration = Duration::from_secs(2);
-
-/// The pause after a socket has failed, so that a lasting failure does not take all of a processor.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// All relays of an engine: one for each running container with ports on IPv6 addresses.
 #[derive(Debug)]
@@ -48,18 +34,11 @@ struct Relay {
     task: JoinHandle<()>,
 }
 
-/// Places for the clients that this process passes on.
-#[must_use]
-pub fn relay_places() -> RelayPlaces {
-    let files = getrlimit(Resource::Nofile).current;
-    RelayPlaces::new(files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX)))
-}
-
 impl Relays {
     pub(crate) fn new(runtime: Runtime) -> Self {
         Self {
             runtime,
-            places: relay_places(),
+            places: RelayPlaces::of_process(),
             running: Mutex::default(),
         }
     }
@@ -138,25 +117,17 @@ async fn serve_one(
 ) -> io::Result<()> {
     // Nothing is ever sent: what counts is when the sender is gone.
     let stopped = async move { while stopped.changed().await.is_ok() {} };
-    match socket {
-        RelaySocket::Streams(listener) => {
-            streams::relay(
-                TcpListener::from_std(listener)?,
-                to,
-                &places.tcp.for_port(),
-                stopped,
-            )
-            .await;
-        }
-        RelaySocket::Datagrams(socket) => {
-            let port = DatagramPort::new(UdpSocket::from_std(socket)?)?;
-            relay_datagrams(port, Arc::new(ContainerPort(to)), &places.udp.for_port(), stopped).await;
-        }
-    }
+    relay_port(socket)?.relay_to(to, places, stopped).await;
     Ok(())
 }
 
-async fn pause(error: &io::Error) {
-    tracing::debug!(%error, "a socket of a relay failed");
-    tokio::time::sleep(PAUSE).await;
+/// Takes a socket that was reserved for a relay into the Tokio runtime of the caller.
+///
+/// # Errors
+/// When the runtime cannot watch the socket.
+pub fn relay_port(socket: RelaySocket) -> io::Result<Port> {
+    match socket {
+        RelaySocket::Streams(listener) => listener.try_into(),
+        RelaySocket::Datagrams(socket) => socket.try_into(),
+    }
 }

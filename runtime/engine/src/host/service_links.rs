@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_exec::ServiceSocket;
 use berth_plan::Protocol;
+use berth_relay::RelayPlaces;
 use tokio::runtime::Handle as Runtime;
 use tokio::task::AbortHandle;
 
-use crate::model::places::RelayPlaces;
 use crate::model::services::Services;
 
 /// All of an engine: those of each running container.
@@ -56,7 +56,10 @@ impl ServiceLinks {
         };
         let _entered = self.runtime.enter();
         let led = sockets.into_iter().map(|(port, socket)| {
-            let places = places.of(port.protocol);
+            let places = match port.protocol {
+                Protocol::Tcp => places.tcp.for_port(),
+                Protocol::Udp => places.udp.for_port(),
+            };
             let way = services.lead(port, socket, places);
             self.runtime.spawn(way).abort_handle()
         });

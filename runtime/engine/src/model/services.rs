@@ -6,10 +6,10 @@ use std::pin::Pin;
 
 use berth_exec::RelaySocket;
 use berth_plan::{Protocol, ServicePort};
+use berth_relay::Places;
 use serde::{Deserialize, Serialize};
 
 use crate::model::network_failure::NetworkFailure;
-use crate::model::places::Places;
 
 /// Services that one container may be linked to; more are refused. Each has an address of its own.
 const MOST_SERVICES: u8 = 64;

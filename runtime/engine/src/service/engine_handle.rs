@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 use berth_plan::Facts;
 use berth_registry::Registries;
+use berth_relay::RelayPlaces;
 use tokio::sync::{RwLock, mpsc};
 
 use crate::host::actions::Actions;
 use crate::model::error::Failure;
-use crate::model::places::RelayPlaces;
 use crate::service::events::Events;
 use crate::service::handle::Handle;
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_engine::relay_places;
+use berth_relay::RelayPlaces;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
@@ -42,7 +42,7 @@ impl World {
             target,
             String::new(),
             bounds,
-            relay_places().tcp,
+            RelayPlaces::of_process().tcp,
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let at = listener.local_addr().expect("an address");

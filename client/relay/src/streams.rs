@@ -11,8 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::pause;
-use crate::model::places::Places;
+use crate::pause;
+use crate::places::Places;
 
 /// What is read at once, in bytes; a connection that fills this gets the larger buffer, as long as there is much to read.
 const BUFFER: usize = 8 * 1024;
@@ -124,7 +124,7 @@ async fn pass(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut passed: impl Fn
 }
 
 /// Takes connections, and passes them on to this address, until `stopped` returns: they end then, too.
-pub(super) async fn relay(
+pub(crate) async fn relay(
     listener: TcpListener,
     to: SocketAddr,
     places: &Places,
@@ -132,7 +132,7 @@ pub(super) async fn relay(
 ) {
     let attend = |client| async move {
         if let Err(error) = relay_one(client, to).await {
-            tracing::debug!(%to, %error, "a connection over IPv6 ended");
+            tracing::debug!(%to, %error, "a relayed connection ended");
         }
     };
     drop(accept_streams(listener, places, stopped, attend).await);
@@ -154,7 +154,7 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
-    use crate::model::places::RelayPlaces;
+    use crate::places::RelayPlaces;
 
     /// A relay to somebody who listens, and how to end it.
     async fn start(places: Places) -> (TcpListener, SocketAddr, oneshot::Sender<()>, JoinHandle<()>) {

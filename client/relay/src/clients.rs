@@ -9,11 +9,11 @@ use berth_dns::Asker;
 use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 
-use crate::model::places::Place;
+use crate::places::Place;
 
 /// When a client asked, or was answered, for the last time.
 #[derive(Debug, Clone)]
-pub(super) struct LastWord {
+pub(crate) struct LastWord {
     begun: Instant,
     /// Microseconds since then.
     at: Arc<AtomicU64>,
@@ -21,17 +21,17 @@ pub(super) struct LastWord {
 
 /// One of them.
 #[derive(Debug)]
-pub(super) struct Client {
-    pub(super) inside: Arc<UdpSocket>,
+pub(crate) struct Client {
+    pub(crate) inside: Arc<UdpSocket>,
     /// Sends the answers back. The client is forgotten when this has ended.
-    pub(super) answers: AbortHandle,
-    pub(super) last_word: LastWord,
-    pub(super) place: Place,
+    pub(crate) answers: AbortHandle,
+    pub(crate) last_word: LastWord,
+    pub(crate) place: Place,
 }
 
 /// Those of a port.
 #[derive(Debug)]
-pub(super) struct Clients {
+pub(crate) struct Clients {
     begun: Instant,
     /// With the time by which they stand in the order.
     known: BTreeMap<Asker, (u64, Client)>,
@@ -40,7 +40,7 @@ pub(super) struct Clients {
 }
 
 impl LastWord {
-    pub(super) fn renew(&self) {
+    pub(crate) fn renew(&self) {
         let now = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.at.store(now, Ordering::Relaxed);
     }
@@ -51,7 +51,7 @@ impl LastWord {
 }
 
 impl Clients {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             begun: Instant::now(),
             known: BTreeMap::new(),
@@ -60,7 +60,7 @@ impl Clients {
     }
 
     /// For a client that asks now.
-    pub(super) fn last_word(&self) -> LastWord {
+    pub(crate) fn last_word(&self) -> LastWord {
         let last = LastWord {
             begun: self.begun,
             at: Arc::default(),
@@ -70,7 +70,7 @@ impl Clients {
     }
 
     /// The socket of a client that asks again.
-    pub(super) fn socket(&mut self, asker: Asker) -> Option<Arc<UdpSocket>> {
+    pub(crate) fn socket(&mut self, asker: Asker) -> Option<Arc<UdpSocket>> {
         let (_, client) = self.known.get(&asker)?;
         if client.answers.is_finished() {
             // Its answers would not come back any more.
@@ -81,14 +81,14 @@ impl Clients {
         Some(Arc::clone(&client.inside))
     }
 
-    pub(super) fn insert(&mut self, asker: Asker, client: Client) {
+    pub(crate) fn insert(&mut self, asker: Asker, client: Client) {
         let at = client.last_word.at();
         self.order.insert((at, asker));
         self.known.insert(asker, (at, client));
     }
 
     /// Forgets a client whose answers have ended, unless it has begun anew.
-    pub(super) fn ended(&mut self, asker: Asker) {
+    pub(crate) fn ended(&mut self, asker: Asker) {
         let is_over = |(_, client): &(u64, Client)| client.answers.is_finished();
         if self.known.get(&asker).is_some_and(is_over) {
             self.remove(asker);
@@ -96,7 +96,7 @@ impl Clients {
     }
 
     /// Takes the place of the client that was silent for longest.
-    pub(super) fn make_room(&mut self) -> Option<Place> {
+    pub(crate) fn make_room(&mut self) -> Option<Place> {
         loop {
             let (then, oldest) = *self.order.first()?;
             let client = self.remove(oldest)?;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_plan::Protocol;
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// So much of the limit of open files is the number of connections, which take two each, and that of clients of UDP. The last quarter
@@ -170,13 +170,11 @@ impl RelayPlaces {
         }
     }
 
-    /// Those for a port.
+    /// Those of this process, by its limit of open files.
     #[must_use]
-    pub fn of(&self, protocol: Protocol) -> Places {
-        match protocol {
-            Protocol::Tcp => self.tcp.for_port(),
-            Protocol::Udp => self.udp.for_port(),
-        }
+    pub fn of_process() -> Self {
+        let files = getrlimit(Resource::Nofile).current;
+        Self::new(files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX)))
     }
 }
 
@@ -187,7 +185,7 @@ mod tests {
     #[tokio::test]
     async fn ports_share_places_and_count_for_themselves() {
         let places = RelayPlaces::new(8);
-        let (one, other) = (places.of(Protocol::Tcp), places.of(Protocol::Tcp));
+        let (one, other) = (places.tcp.for_port(), places.tcp.for_port());
         let taken = [one.take(), other.take()];
         assert!(taken.iter().all(Option::is_some) && one.taken() == 2);
         assert!(one.take().is_none() && one.take().is_none() && other.take().is_none());

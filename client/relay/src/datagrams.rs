@@ -1,7 +1,7 @@
 //! Passes datagrams on, and their answers back to whoever asked.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,9 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::clients::{Client, Clients, LastWord};
-use super::pause;
-use crate::model::places::Places;
+use crate::clients::{Client, Clients, LastWord};
+use crate::pause;
+use crate::places::Places;
 
 /// How long nothing may come back before a client is forgotten; Docker's number.
 const IDLE: Duration = Duration::from_secs(90);
@@ -165,21 +165,30 @@ async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     }
 }
 
-/// A port of a container.
-#[derive(Debug)]
-pub(super) struct ContainerPort(pub(super) SocketAddr);
+/// A socket for one client, connected with the address that answers it.
+///
+/// # Errors
+/// When the kernel has no socket, or no route to the address.
+pub async fn connect_datagrams(to: SocketAddr) -> io::Result<UdpSocket> {
+    let own = match to {
+        SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    };
+    let socket = UdpSocket::bind((own, 0)).await?;
+    socket.connect(to).await?;
+    Ok(socket)
+}
 
-impl DatagramService for ContainerPort {
+/// One address takes the datagrams of all clients.
+#[derive(Debug)]
+pub(crate) struct FixedAddress(pub(crate) SocketAddr);
+
+impl DatagramService for FixedAddress {
     type Lease = ();
 
     async fn begin(&self) -> Option<(UdpSocket, ())> {
-        let connected = async {
-            let inside = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-            inside.connect(self.0).await?;
-            Ok::<_, io::Error>(inside)
-        };
-        let inside = connected.await.inspect_err(|error| {
-            tracing::debug!(to = %self.0, %error, "datagrams over IPv6 are lost");
+        let inside = connect_datagrams(self.0).await.inspect_err(|error| {
+            tracing::debug!(to = %self.0, %error, "relayed datagrams are lost");
         });
         Some((inside.ok()?, ()))
     }
@@ -187,13 +196,11 @@ impl DatagramService for ContainerPort {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv6Addr;
-
     use tokio::sync::oneshot;
     use tokio::task::JoinHandle;
 
     use super::*;
-    use crate::model::places::RelayPlaces;
+    use crate::places::RelayPlaces;
 
     struct World {
         inside: UdpSocket,
@@ -206,7 +213,7 @@ mod tests {
         async fn new(places: Places) -> Self {
             let inside = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
             let outside = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).await.expect("bound");
-            let to = ContainerPort(inside.local_addr().expect("an address"));
+            let to = FixedAddress(inside.local_addr().expect("an address"));
             let at = outside.local_addr().expect("an address");
             let outside = DatagramPort::new(outside).expect("a port");
             let (stop, stopped) = oneshot::channel::<()>();
