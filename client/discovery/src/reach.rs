@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 
-use berth_exec::netlink::{Way, ways_to};
+use berth_netlink::ways::{Way, ways_to};
 
 /// Another one after each start of the kernel, and the same for all that runs on it.
 const KERNEL: &str = "/proc/sys/kernel/random/boot_id";

@@ -4,15 +4,12 @@ mod carrier;
 mod conntrack;
 mod error;
 mod inside;
-mod message;
 mod route;
 mod route6;
 mod setting;
-mod socket;
 mod subnets;
 #[cfg(test)]
 mod tests;
-mod ways;
 mod wiring;
 
 use std::fmt;
@@ -21,6 +18,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use berth_netlink::{message, socket, ways};
 use nix::sched::{CloneFlags, setns, unshare};
 
 pub use berth_plan::{Endpoint, Endpoint6};
@@ -35,7 +33,6 @@ use setting::Settings;
 pub(crate) use setting::{get as get_setting, set as set_setting};
 pub(crate) use socket::{Changes, Family, Socket};
 pub use subnets::{Taken, subnet_of_bridge, taken_subnets};
-pub use ways::{Way, ways_to};
 pub(crate) use wiring::{Port, Wiring};
 
 /// The kernel's limit for the name of an interface, in bytes.

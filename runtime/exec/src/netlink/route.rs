@@ -6,6 +6,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use super::message::{Message, attribute, text, word};
 use super::socket::{Reply, Socket};
+pub(super) use super::ways::RTM_NEWROUTE;
 
 const RTM_NEWLINK: u16 = 16;
 const RTM_DELLINK: u16 = 17;
@@ -14,7 +15,6 @@ const RTM_SETLINK: u16 = 19;
 pub(super) const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
-pub(super) const RTM_NEWROUTE: u16 = 24;
 
 const RTM_NEWNEIGH: u16 = 28;
 const NLM_F_ECHO: u16 = 8;

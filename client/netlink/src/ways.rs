@@ -2,13 +2,18 @@
 
 use std::net::Ipv4Addr;
 
-use super::error::NetworkError;
-use super::message::{Message, attribute, word};
-use super::route::{self, RTM_NEWROUTE};
-use super::socket::{Family, Reply, Socket};
+use crate::message::{Message, attribute, text, word};
+use crate::socket::{Family, Reply, Socket};
 
-pub(super) const RTM_GETROUTE: u16 = 26;
-pub(super) const RTA_DST: u16 = 1;
+/// The kind of a message that describes a route.
+pub const RTM_NEWROUTE: u16 = 24;
+/// The kind of a message that asks for routes.
+pub const RTM_GETROUTE: u16 = 26;
+/// The attribute with a route's destination.
+pub const RTA_DST: u16 = 1;
+const RTM_GETLINK: u16 = 18;
+const IFLA_LINKINFO: u16 = 18;
+const IFLA_INFO_KIND: u16 = 1;
 const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 const AF_INET: u8 = 2;
@@ -37,9 +42,8 @@ pub enum Way {
 ///
 /// # Errors
 /// When the kernel does not answer.
-pub fn ways_to(addresses: &[Ipv4Addr]) -> Result<Vec<Way>, NetworkError> {
-    let failed = || NetworkError::kernel("asking for the ways to addresses");
-    let mut socket = Socket::open(Family::Route).map_err(failed())?;
+pub fn ways_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<Way>> {
+    let mut socket = Socket::open(Family::Route)?;
     let ways = addresses.iter().map(|address| {
         let mut fixed = [0; 12];
         (fixed[0], fixed[1]) = (AF_INET, 32);
@@ -59,7 +63,7 @@ pub fn ways_to(addresses: &[Ipv4Addr]) -> Result<Vec<Way>, NetworkError> {
             Err(error) => Err(error),
         }
     });
-    ways.collect::<std::io::Result<_>>().map_err(failed())
+    ways.collect()
 }
 
 fn is_nowhere(error: &std::io::Error) -> bool {
@@ -68,8 +72,17 @@ fn is_nowhere(error: &std::io::Error) -> bool {
 }
 
 fn is_bridge(socket: &mut Socket, interface: u32) -> std::io::Result<bool> {
-    let link = route::link_at(socket, interface)?;
-    Ok(link.is_some_and(|link| link.kind == "bridge"))
+    let mut fixed = [0; 16];
+    fixed[4..8].copy_from_slice(&interface.to_ne_bytes());
+    let answers = match socket.get(Message::new(RTM_GETLINK, 0).fixed(&fixed)) {
+        Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(false),
+        answers => answers?,
+    };
+    let kind = answers.iter().find_map(|answer| {
+        let info = attribute(answer.payload.get(fixed.len()..)?, IFLA_LINKINFO)?;
+        attribute(info, IFLA_INFO_KIND).map(text)
+    });
+    Ok(kind.is_some_and(|kind| kind == "bridge"))
 }
 
 /// The way that a route is, and the number of its interface.

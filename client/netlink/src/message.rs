@@ -17,13 +17,13 @@ const TYPE_MASK: u16 = 0x3fff;
 
 /// A message under construction.
 #[derive(Debug)]
-pub(crate) struct Message {
+pub struct Message {
     bytes: Vec<u8>,
 }
 
 impl Message {
     /// A request of this kind; `flags` in addition to `NLM_F_REQUEST`.
-    pub(crate) fn new(kind: u16, flags: u16) -> Self {
+    pub fn new(kind: u16, flags: u16) -> Self {
         let mut bytes = Vec::with_capacity(256);
         bytes.extend_from_slice(&0_u32.to_ne_bytes());
         bytes.extend_from_slice(&kind.to_ne_bytes());
@@ -34,13 +34,13 @@ impl Message {
     }
 
     /// Appends the fixed part that follows the header in the protocol at hand.
-    pub(crate) fn fixed(mut self, bytes: &[u8]) -> Self {
+    pub fn fixed(mut self, bytes: &[u8]) -> Self {
         self.put(bytes);
         self
     }
 
     /// Appends an attribute.
-    pub(crate) fn attribute(mut self, kind: u16, payload: &[u8]) -> Self {
+    pub fn attribute(mut self, kind: u16, payload: &[u8]) -> Self {
         let start = self.open(kind);
         // The kernel checks the exact length: the padding that `put` adds is not part of it.
         self.close(start, start + ATTRIBUTE_HEADER + payload.len());
@@ -49,7 +49,7 @@ impl Message {
     }
 
     /// Appends text that ends with a zero byte.
-    pub(crate) fn text(self, kind: u16, text: &str) -> Self {
+    pub fn text(self, kind: u16, text: &str) -> Self {
         let mut payload = Vec::with_capacity(text.len() + 1);
         payload.extend_from_slice(text.as_bytes());
         payload.push(0);
@@ -57,7 +57,7 @@ impl Message {
     }
 
     /// Appends an attribute that holds what `fill` appends.
-    pub(crate) fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
+    pub fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
         let start = self.open(kind | NESTED);
         let mut filled = fill(self);
         filled.close(start, filled.bytes.len());
@@ -65,7 +65,7 @@ impl Message {
     }
 
     /// The finished message.
-    pub(crate) fn finish(mut self, sequence: u32, more_flags: u16) -> Vec<u8> {
+    pub fn finish(mut self, sequence: u32, more_flags: u16) -> Vec<u8> {
         let length = u32::try_from(self.bytes.len()).expect("a message is far below 4 GiB");
         let flags = u16::from_ne_bytes([self.bytes[6], self.bytes[7]]) | more_flags;
         self.bytes[0..4].copy_from_slice(&length.to_ne_bytes());
@@ -120,7 +120,7 @@ pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
 }
 
 /// The attributes of a payload: type without flags, and content; ends at the first that does not fit.
-pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(half(bytes, 0)?);
         let kind = half(bytes, 2)? & TYPE_MASK;
@@ -133,14 +133,14 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
 }
 
 /// The first attribute of this type.
-pub(crate) fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(bytes)
         .find(|(kind, _)| *kind == wanted)
         .map(|(_, payload)| payload)
 }
 
 /// Text without the zero byte at its end.
-pub(crate) fn text(payload: &[u8]) -> String {
+pub fn text(payload: &[u8]) -> String {
     let end = payload
         .iter()
         .position(|byte| *byte == 0)
@@ -149,7 +149,7 @@ pub(crate) fn text(payload: &[u8]) -> String {
 }
 
 /// A word in the machine's order.
-pub(crate) fn word(bytes: &[u8], at: usize) -> Option<u32> {
+pub fn word(bytes: &[u8], at: usize) -> Option<u32> {
     let bytes = bytes.get(at..at.checked_add(4)?)?;
     Some(u32::from_ne_bytes(bytes.try_into().ok()?))
 }

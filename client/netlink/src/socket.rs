@@ -14,7 +14,7 @@ use rustix::net::{
     sockopt,
 };
 
-use super::message::{HEADER, Message, messages, word};
+use crate::message::{HEADER, Message, messages, word};
 
 /// The kernel answers within the call that asks; this only keeps a bug from hanging a thread for ever.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ const NLM_F_DUMP_INTR: u16 = 0x10;
 
 /// Which part of the kernel to talk to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Family {
+pub enum Family {
     /// Links, addresses, routes.
     Route,
     /// nftables and connection tracking.
@@ -52,14 +52,16 @@ pub(crate) enum Family {
 
 /// One message of an answer: kind and payload.
 #[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) kind: u16,
-    pub(crate) payload: Vec<u8>,
+pub struct Reply {
+    /// The type of the message, such as `RTM_NEWLINK`.
+    pub kind: u16,
+    /// What follows the header.
+    pub payload: Vec<u8>,
 }
 
 /// A socket that belongs to the network namespace of the thread that opened it.
 #[derive(Debug)]
-pub(crate) struct Socket {
+pub struct Socket {
     fd: OwnedFd,
     sequence: u32,
     buffer: Vec<u8>,
@@ -67,7 +69,7 @@ pub(crate) struct Socket {
 
 impl Socket {
     /// Opens a socket in the network namespace of the calling thread.
-    pub(crate) fn open(family: Family) -> io::Result<Self> {
+    pub fn open(family: Family) -> io::Result<Self> {
         let protocol = match family {
             Family::Route => None,
             Family::Netfilter => Some(netlink::NETFILTER),
@@ -89,18 +91,18 @@ impl Socket {
     }
 
     /// Sends a request and waits for its acknowledgement.
-    pub(crate) fn request(&mut self, message: Message) -> io::Result<()> {
+    pub fn request(&mut self, message: Message) -> io::Result<()> {
         self.ask(message, NLM_F_ACK).map(drop)
     }
 
     /// Sends a request that is answered by messages and an acknowledgement.
-    pub(crate) fn get(&mut self, message: Message) -> io::Result<Vec<Reply>> {
+    pub fn get(&mut self, message: Message) -> io::Result<Vec<Reply>> {
         self.ask(message, NLM_F_ACK)
     }
 
     /// Sends requests at once. The kernel carries each of them out, also after one that fails: the first failure is told,
     /// with the place of its request.
-    pub(crate) fn requests(&mut self, requests: Vec<Message>) -> Result<(), (usize, io::Error)> {
+    pub fn requests(&mut self, requests: Vec<Message>) -> Result<(), (usize, io::Error)> {
         let count = requests.len();
         let first = self.sequence.wrapping_add(1);
         let mut bytes = Vec::new();
@@ -128,7 +130,7 @@ impl Socket {
     }
 
     /// Reads a whole table.
-    pub(crate) fn dump(&mut self, message: impl Fn() -> Message) -> io::Result<Vec<Reply>> {
+    pub fn dump(&mut self, message: impl Fn() -> Message) -> io::Result<Vec<Reply>> {
         let end = Instant::now() + DUMP_TIME;
         loop {
             match self.ask(message(), NLM_F_DUMP) {
@@ -143,7 +145,7 @@ impl Socket {
     }
 
     /// Sends messages as one transaction: all of them happen, or none.
-    pub(crate) fn batch(&mut self, begin: Message, requests: Vec<Message>, end: Message) -> io::Result<()> {
+    pub fn batch(&mut self, begin: Message, requests: Vec<Message>, end: Message) -> io::Result<()> {
         let count = u32::try_from(requests.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         let first = self.sequence.wrapping_add(1);
         let mut bytes = begin.finish(self.next(), 0);
@@ -244,18 +246,18 @@ const ADDRESSES: u32 = 0x10;
 
 /// Hears of changes of the host's interfaces, whoever makes them.
 #[derive(Debug)]
-pub(crate) struct Changes(Socket);
+pub struct Changes(Socket);
 
 impl Changes {
     /// From now on.
-    pub(crate) fn hear() -> io::Result<Self> {
+    pub fn hear() -> io::Result<Self> {
         let socket = Socket::open(Family::Route)?;
         bind(&socket.fd, &SocketAddrNetlink::new(0, LINKS | ADDRESSES))?;
         Ok(Self(socket))
     }
 
     /// Whether there were any since the last call.
-    pub(crate) fn any(&mut self) -> bool {
+    pub fn any(&mut self) -> bool {
         let Socket { fd, buffer, .. } = &mut self.0;
         let mut any = false;
         loop {

@@ -1,0 +1,7 @@
+//! Netlink without rights and without containers: messages, sockets, and which way the kernel sends packets. The executor builds
+//! its requests with it, and readers of services ask it whether an address is reached from here.
+#![forbid(unsafe_code)]
+
+pub mod message;
+pub mod socket;
+pub mod ways;
