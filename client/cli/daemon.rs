@@ -8,6 +8,7 @@ pub(crate) mod dns;
 pub(crate) mod etcd;
 pub(crate) mod hosts;
 pub(crate) mod inodes;
+pub(crate) mod links;
 pub(crate) mod log;
 pub(crate) mod neighbours;
 pub(crate) mod notify;

@@ -17,7 +17,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("berth-grpc", &[]),
     ("berth-netlink", &[]),
     ("berth-relay", &["berth-dns"]),
-    ("berth-discovery", &["berth-netlink", "berth-sdk", "berth-wire"]),
+    (
+        "berth-discovery",
+        &[
+            "berth-dns",
+            "berth-netlink",
+            "berth-relay",
+            "berth-sdk",
+            "berth-wire",
+        ],
+    ),
     ("berth-store", &[]),
     ("berth-replica", &["berth-store"]),
     ("protobuf", &[]),

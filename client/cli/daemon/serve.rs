@@ -13,12 +13,13 @@ use tokio::io::AsyncReadExt;
 use tokio::task::JoinHandle;
 
 use crate::args::{AmbassadorArgs, DevArgs, EngineArgs, EngineFlags, Global, ProxyArgs, StoreArgs};
-use crate::daemon::ambassador::{Ambassador, StoreLinks};
+use crate::daemon::ambassador;
 use crate::daemon::announcing::Announcing;
 use crate::daemon::config::{self, Names};
-use crate::daemon::dns::{DnsListeners, DnsServer};
+use crate::daemon::dns::{self, DnsServer};
 use crate::daemon::hosts::HostStore;
 use crate::daemon::inodes;
+use crate::daemon::links::StoreLinks;
 use crate::daemon::log;
 use crate::daemon::neighbours::home;
 use crate::daemon::notify;
@@ -38,7 +39,7 @@ pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
             args.store.discovery_fallback
         );
     }
-    let dns = DnsListeners::bind(&args.dns, true).await?;
+    let dns = dns::listen(&args.dns, true).await?;
     let flags = &args.engine;
     let api = config::api(global, flags)?;
     let host = shutdown.starting(HostStore::begin(&args, &api)).await?;
@@ -72,7 +73,7 @@ pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
     let mut shutdown = begin(args.until_stdin_ends)?;
     let config = config::node(&args.store, &args.data_dir, Names::Berth)?;
     let may_forward = args.store.discovery_fallback == "proxy" && config.discovery.is_some();
-    let dns = DnsListeners::bind(&args.dns.listen, !may_forward).await?;
+    let dns = dns::listen(&args.dns.listen, !may_forward).await?;
     if may_forward && !dns.is_empty() {
         bail!("--listen-dns: not together with --discovery-fallback proxy");
     }
@@ -120,7 +121,7 @@ pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<
     let store = store
         .context("--store")?
         .map(|store| config::with_user(store.with_tls(store_tls), user));
-    let dns = DnsListeners::bind(&args.dns, store.is_some()).await?;
+    let dns = dns::listen(&args.dns, store.is_some()).await?;
     if store.is_none() && !dns.is_empty() {
         bail!("--listen-dns: it needs --store");
     }
@@ -163,7 +164,7 @@ pub(crate) async fn proxy(global: &Global, args: &ProxyArgs) -> anyhow::Result<(
 /// Runs an ambassador.
 pub(crate) async fn ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
     let mut shutdown = begin(false)?;
-    let ambassador = Ambassador::start(store, args).await?;
+    let ambassador = ambassador::start(store, args).await?;
     notify::ready();
     shutdown.requested().await;
     shutdown.during(ambassador.end()).await;
@@ -267,7 +268,7 @@ async fn start_engine(
     };
     let (socket, data_dir) = (api.socket.clone(), config.data_dir.clone());
     let daemon = shutdown.during(Daemon::start(api, config)).await?;
-    dns.admit(daemon.engine().handle());
+    dns::admit(dns, daemon.engine().handle());
     if let Some(known) = known {
         known.settle_at(home(daemon.engine()));
     }

@@ -1,11 +1,12 @@
 //! What answers every question, however it came: the services from their copy, other names by the host's servers.
 
+use std::fmt::Debug;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use berth_dns::{refuse, without_name};
-use berth_engine::{EngineHandle, NetworkView};
 use berth_sdk::EtcdClient;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::runtime::Handle;
@@ -17,7 +18,7 @@ use super::answer::{QuestionContext, Reply, answer};
 use super::hosts::Hosts;
 use super::others::Others;
 use super::zone::Zone;
-use berth_discovery::services::{SharedServices, follow, read_once};
+use crate::services::{SharedServices, follow, read_once};
 
 /// The longest question, in bytes: a longer datagram is cut, and cannot be read then; a connection ends with it.
 pub(super) const QUESTION: usize = 4096;
@@ -27,6 +28,15 @@ const FIRST_READ: Duration = Duration::from_secs(3);
 
 /// How often a question is answered anew when addresses of hosts had to be looked up. Once is enough, unless services change.
 const TRIES: usize = 3;
+
+/// Tells whether an address is in a network of containers.
+pub type InNetworks = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
+/// The networks of the containers that run beside this server.
+pub trait ContainerNetworks: Debug + Send + Sync {
+    /// The networks as they are now.
+    fn current(&self) -> Pin<Box<dyn Future<Output = InNetworks> + Send + '_>>;
+}
 
 /// The copy of the services, which is kept from the first question on: a store that nobody asks by DNS has no work with it.
 #[derive(Debug)]
@@ -77,7 +87,7 @@ pub(super) struct Server {
     pub(super) hosts: Arc<Hosts>,
     pub(super) runtime: Handle,
     /// Knows who is a container.
-    pub(super) engine: Arc<OnceLock<EngineHandle>>,
+    pub(super) containers: Arc<OnceLock<Box<dyn ContainerNetworks>>>,
 }
 
 impl Server {
@@ -100,7 +110,7 @@ impl Server {
         turn: Option<usize>,
         hosts: Option<&Hosts>,
     ) -> Reply {
-        let manner = QuestionContext {
+        let context = QuestionContext {
             zone: &self.zone,
             stream,
             turn,
@@ -109,7 +119,8 @@ impl Server {
             home: self.services.home(),
             hosts,
         };
-        self.services.look(|services| answer(services, question, &manner))
+        self.services
+            .look(|services| answer(services, question, &context))
     }
 
     /// The answer by UDP if nobody else has to be asked; none for what is no question, too.
@@ -143,13 +154,12 @@ impl Server {
             Reply::Hosts(_) => return refuse(question, ResponseCode::ServFail),
             Reply::Elsewhere => {}
         }
-        let networks = self.networks().await;
-        let is_inside = |address| networks.iter().any(|view| view.network.has(address));
+        let is_inside = self.networks().await;
         let from = from.to_canonical();
         if !from.is_loopback() && !is_inside(from) {
             return refuse(question, ResponseCode::Refused);
         }
-        if let Some(answer) = without_name(question, is_inside) {
+        if let Some(answer) = without_name(question, &is_inside) {
             return Some(answer);
         }
         let answer = self.others.ask(question, stream).await;
@@ -157,21 +167,21 @@ impl Server {
     }
 
     /// The same, with the addresses of all hosts.
-    async fn reply_with_hosts(&self, question: &[u8], manner: (bool, bool)) -> Reply {
-        let mut reply = self.reply(question, manner, None, Some(&self.hosts));
+    async fn reply_with_hosts(&self, question: &[u8], context: (bool, bool)) -> Reply {
+        let mut reply = self.reply(question, context, None, Some(&self.hosts));
         for _ in 0..TRIES {
             let Reply::Hosts(names) = reply else { break };
             Arc::clone(&self.hosts).look_up(names).await;
-            reply = self.reply(question, manner, None, Some(&self.hosts));
+            reply = self.reply(question, context, None, Some(&self.hosts));
         }
         reply
     }
 
-    /// The networks of this process's containers.
-    async fn networks(&self) -> Vec<NetworkView> {
-        match self.engine.get() {
-            Some(engine) => engine.networks().list().await.unwrap_or_default(),
-            None => Vec::new(),
+    /// Tells the addresses in the networks of this process's containers.
+    async fn networks(&self) -> InNetworks {
+        match self.containers.get() {
+            Some(networks) => networks.current().await,
+            None => Box::new(|_| false),
         }
     }
 

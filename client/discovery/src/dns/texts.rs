@@ -2,13 +2,13 @@
 
 use std::time::UNIX_EPOCH;
 
-use berth_engine::clock;
+use berth_wire::clock;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::rdata::TXT;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 use super::answer::TTL;
-use berth_discovery::services::{Instance, Services};
+use crate::services::{Instance, Services};
 
 /// The name that tells of the copy; no service has one that begins so.
 pub(super) const STATUS: &[u8] = b"_status";

@@ -8,7 +8,7 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RecordType};
 use serde_json::{Value, json};
 
 use super::*;
-use berth_discovery::services::SharedServices;
+use crate::services::SharedServices;
 
 /// The keys of some services.
 fn copy() -> SharedServices {
@@ -391,7 +391,7 @@ fn an_address_on_a_bridge_of_another_host_is_none_here() {
     };
     let copy = SharedServices::new("/services");
     copy.replace(Some(&listed(json!([key]))));
-    let own = berth_discovery::reach::own_network();
+    let own = crate::reach::own_network();
     for (network, is_here, wanted) in [
         ("far:1", true, ""),
         ("far:1", false, "127.0.0.9"),

@@ -1,20 +1,16 @@
 //! Links of containers to services elsewhere: the engine has the sockets, and an ambassador in its process leads them on.
 
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_engine::{Places, Protocol, RelaySocket, ServicePort, Services, relay_port};
-use berth_sdk::EtcdClient;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
-
-use super::balance::{PortRule, Target};
-use super::lead;
-use super::route::{Bounds, Route};
+use berth_discovery::ambassador::{Bounds, PortRule, Route, Target, lead_link};
 use berth_discovery::announce::services_directory;
 use berth_discovery::services::{SharedServices, follow};
+use berth_engine::{Places, Protocol, RelaySocket, ServicePort, Services, relay_port};
+use berth_sdk::EtcdClient;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// How long a connection waits for an instance that takes it; then it is closed.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -110,19 +106,12 @@ impl Services for StoreLinks {
         };
         self.follow();
         let listen = format!("{}:{}", port.address, port.port);
-        let route = Arc::new(Route::new(self.services.clone(), target, listen, bounds, places));
+        let service = target.service.clone();
+        let route = Route::new(self.services.clone(), target, listen, bounds, places);
         Box::pin(async move {
-            // It goes on until the engine drops it.
-            let (_go_on, stopped) = watch::channel(false);
-            let served = async {
-                lead(relay_port(socket)?, Arc::clone(&route), stopped).await;
-                Ok::<(), std::io::Error>(())
-            };
-            tokio::select! {
-                served = served => if let Err(error) = served {
-                    tracing::error!(service = route.service, %error, "a link leads nowhere");
-                },
-                () = route.cut_late() => {}
+            match relay_port(socket) {
+                Ok(port) => lead_link(port, route).await,
+                Err(error) => tracing::error!(service, %error, "a link leads nowhere"),
             }
         })
     }

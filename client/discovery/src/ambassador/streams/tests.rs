@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::daemon::ambassador::balance::{PortRule, Target};
-use crate::daemon::ambassador::route::Bounds;
-use berth_discovery::services::SharedServices;
+use crate::ambassador::balance::{PortRule, Target};
+use crate::ambassador::route::Bounds;
+use crate::services::SharedServices;
 
 /// Nothing here takes so long on a machine that works.
 const PATIENCE: Duration = Duration::from_secs(30);

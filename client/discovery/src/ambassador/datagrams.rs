@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::balance::{Lease, Place};
 use super::figures::count;
 use super::route::Route;
-use berth_discovery::services::Host;
+use crate::services::Host;
 
 /// Longest look for the address of an instance that has a name; others wait for it.
 const LOOKUP: Duration = Duration::from_secs(1);

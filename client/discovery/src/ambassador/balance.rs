@@ -9,24 +9,25 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use berth_discovery::services::{Endpoint, Host, SharedServices};
+use crate::services::{Endpoint, Host, SharedServices};
 
 /// How long an instance that did not take a connection is the last choice.
 const REST: Duration = Duration::from_secs(5);
 
 /// What is led to.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
+pub struct Target {
     /// The name in the store.
-    pub(crate) service: String,
-    pub(crate) port: PortRule,
+    pub service: String,
+    /// Which of its ports.
+    pub port: PortRule,
     /// `tcp` or `udp`
-    pub(crate) protocol: &'static str,
+    pub protocol: &'static str,
 }
 
 /// Which port of the instances, as they number it themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PortRule {
+pub enum PortRule {
     /// This one.
     Exactly(u16),
     /// This one if there is such, or else the lowest.
@@ -75,7 +76,7 @@ struct Instance {
 
 /// A connection that goes to an instance, until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Lease(Arc<Instance>);
+pub struct Lease(Arc<Instance>);
 
 impl Target {
     fn places<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> BTreeSet<Place> {

@@ -5,11 +5,11 @@ use hickory_resolver::proto::rr::Name;
 
 /// The domain that `--dns-suffix` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Zone(Name);
+pub struct Zone(Name);
 
 impl Zone {
     /// Reads it; an empty text is none.
-    pub(crate) fn read(text: &str) -> anyhow::Result<Option<Self>> {
+    pub fn read(text: &str) -> anyhow::Result<Option<Self>> {
         let bare = text.trim().trim_matches('.').to_ascii_lowercase();
         if bare.is_empty() {
             return Ok(None);

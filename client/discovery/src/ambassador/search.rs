@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::balance::{Lease, Place};
 use super::figures::count;
 use super::route::Route;
-use berth_discovery::services::Host;
+use crate::services::Host;
 
 /// How long an instance may take for a connection; then the next one is tried. A host that vanished says nothing at all.
 const CONNECT: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::answer::{QuestionContext, TTL, start_of_authority};
 use super::texts;
-use berth_discovery::services::{Endpoint, Host, Instance, Service, Services, Turns};
+use crate::services::{Endpoint, Host, Instance, Service, Services, Turns};
 
 /// Names of one address that are told; a host with published ports may have any number.
 const MOST_POINTERS: usize = 8;

@@ -7,20 +7,20 @@ use berth_relay::Places;
 
 use super::balance::{Balance, Target};
 use super::figures::{Figures, count};
-use berth_discovery::services::SharedServices;
+use crate::services::SharedServices;
 
 /// The bounds of a route.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub struct Bounds {
     /// How long a connection waits for an instance that takes it; then it is closed.
-    pub(crate) patience: Duration,
+    pub patience: Duration,
     /// How long connections to an instance that has left may go on.
-    pub(crate) drain: Duration,
+    pub drain: Duration,
 }
 
 /// One way from a port to a service.
 #[derive(Debug)]
-pub(crate) struct Route {
+pub struct Route {
     pub(super) balance: Balance,
     pub(super) figures: Figures,
     pub(super) bounds: Bounds,
@@ -34,7 +34,9 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub(crate) fn new(
+    /// A route to the instances that `services` has for `target`; `listen` names the port in logs and metrics.
+    #[must_use]
+    pub fn new(
         services: SharedServices,
         target: Target,
         listen: String,

@@ -9,7 +9,7 @@ use hickory_resolver::proto::rr::{Name, RData, Record};
 use super::hosts::Hosts;
 use super::records::{Found, find};
 use super::zone::Zone;
-use berth_discovery::services::{Home, Services};
+use crate::services::{Home, Services};
 
 /// Seconds that an answer may be kept, that there is none, too: changes are to be seen at once.
 pub(super) const TTL: u32 = 0;
