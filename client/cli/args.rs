@@ -25,6 +25,7 @@ mod sessions;
 mod stats;
 mod template;
 mod tls;
+mod variables;
 
 use std::net::SocketAddr;
 
@@ -84,6 +85,7 @@ pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsF
 /// Begin with `berth demo`, or run `berth dev` and use curl, docker and, with ETCDCTL_API=2, etcdctl on it.
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 110)]
+#[command(mut_args = variables::of_flag, mut_subcommands = variables::of_command)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -101,7 +103,7 @@ pub(crate) struct Global {
         long,
         visible_alias = "endpoint",
         global = true,
-        env = "BERTH_ENDPOINTS",
+        env,
         value_name = "URL[,URL]",
         default_value = "http://127.0.0.1:2379",
         help_heading = "Connections"
@@ -114,7 +116,7 @@ pub(crate) struct Global {
     #[arg(
         long,
         global = true,
-        env = "BERTH_DNS_SERVER",
+        env,
         value_name = "IP:PORT",
         help_heading = "Connections"
     )]
@@ -124,7 +126,7 @@ pub(crate) struct Global {
         short = 'H',
         long,
         global = true,
-        env = "BERTH_HOST",
+        env,
         value_name = "URL",
         default_value = "unix:///run/berth/berth.sock",
         help_heading = "Connections"

@@ -36,7 +36,7 @@ pub(crate) struct AmbassadorArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) metrics: Option<String>,
     /// Directory of the store that engines register containers in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
 }
 

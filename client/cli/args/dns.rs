@@ -11,7 +11,7 @@ pub(crate) struct DnsFlags {
     /// A and AAAA are the addresses of all instances, SRV has their ports, too. TCP and UDP have the same port.
     #[arg(
         long,
-        env = "BERTH_LISTEN_DNS",
+        env,
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
         help_heading = "DNS"
@@ -20,7 +20,7 @@ pub(crate) struct DnsFlags {
     /// Domain of all services: SERVICE.berth. With an empty value there are no names of services
     #[arg(
         long,
-        env = "BERTH_DNS_SUFFIX",
+        env,
         value_name = "DOMAIN",
         default_value = "berth",
         help_heading = "DNS"
@@ -36,7 +36,7 @@ pub(crate) struct StoreDnsFlags {
     /// Directory of the store that --listen-dns answers from: that of the engines
     #[arg(
         long,
-        env = "BERTH_PREFIX",
+        env,
         value_name = "KEY",
         default_value = "/services",
         help_heading = "DNS"
@@ -45,7 +45,7 @@ pub(crate) struct StoreDnsFlags {
     /// User of the store that reads for --listen-dns, where `berth auth enable` was said
     #[arg(
         long,
-        env = "BERTH_STORE_USERNAME",
+        env,
         hide_env_values = true,
         value_name = "NAME:PASSWORD",
         help_heading = "DNS"

@@ -257,7 +257,7 @@ pub(crate) struct LookupArgs {
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
     /// Directory of the store that engines register containers in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// The name
     #[arg(value_name = "NAME")]
@@ -273,7 +273,7 @@ pub(crate) struct LookupArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WhyArgs {
     /// Directory of the store that engines register containers in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// The name of a service or of a container, or a container's id
     #[arg(value_name = "NAME")]
@@ -344,7 +344,7 @@ pub(crate) struct ExecWatchArgs {
     #[arg(long, value_name = "PORT[/PROTO]", value_parser = port_choice, requires = "service")]
     pub(crate) port: Option<PortChoice>,
     /// Directory of the store that engines register containers in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// The key; with --service the command begins here
     pub(crate) key: OsString,

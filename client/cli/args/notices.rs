@@ -22,7 +22,7 @@ pub(crate) struct NotifyArgs {
     #[arg(long, value_name = "NAME[,..]", value_delimiter = ',')]
     pub(crate) service: Vec<String>,
     /// Directory of the store that engines register containers in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
 }
 

@@ -57,29 +57,29 @@ pub(crate) struct ProxyArgs {
     #[arg(
         long,
         visible_alias = "listen-client-urls",
-        env = "BERTH_LISTEN_CLIENT",
+        env,
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
         default_value = "127.0.0.1:2379,127.0.0.1:4001"
     )]
     pub(crate) listen_client: Vec<String>,
     /// Members by the addresses that they have for each other, in place of --endpoints
-    #[arg(long, env = "BERTH_INITIAL_CLUSTER", value_name = "NAME=URL[,..]")]
+    #[arg(long, env, value_name = "NAME=URL[,..]")]
     pub(crate) initial_cluster: Option<String>,
     /// Domain whose SRV records (_etcd-client._tcp, _etcd-server._tcp) name the members, in place of --endpoints
-    #[arg(long, env = "BERTH_DISCOVERY_SRV", value_name = "DOMAIN")]
+    #[arg(long, env, value_name = "DOMAIN")]
     pub(crate) discovery_srv: Option<String>,
     /// Directory in another store where the members that form the cluster find each other, in place of --endpoints
-    #[arg(long, env = "BERTH_DISCOVERY", value_name = "URL")]
+    #[arg(long, env, value_name = "URL")]
     pub(crate) discovery: Option<String>,
     /// HTTP proxy for --discovery
-    #[arg(long, env = "BERTH_DISCOVERY_PROXY", value_name = "HOST:PORT")]
+    #[arg(long, env, value_name = "HOST:PORT")]
     pub(crate) discovery_proxy: Option<String>,
     /// The cluster, if the domain has several: _etcd-client-NAME._tcp
-    #[arg(long, env = "BERTH_DISCOVERY_SRV_NAME", value_name = "NAME")]
+    #[arg(long, env, value_name = "NAME")]
     pub(crate) discovery_srv_name: Option<String>,
     /// DNS server for the records; those of /etc/resolv.conf unless given
-    #[arg(long, env = "BERTH_DNS_SERVER", value_name = "IP:PORT")]
+    #[arg(long, env, value_name = "IP:PORT")]
     pub(crate) dns_server: Option<SocketAddr>,
     /// Let only GET through
     #[arg(long, env = "BERTH_PROXY_READ_ONLY")]

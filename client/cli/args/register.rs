@@ -34,16 +34,16 @@ pub(crate) struct RegisterArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tag", "check"])]
     pub(crate) file: Option<PathBuf>,
     /// Seconds that the keys outlive this process if it is killed; it renews them after a third of that time
-    #[arg(long, env = "BERTH_TTL", value_name = "SECONDS", default_value_t = 30,
+    #[arg(long, env, value_name = "SECONDS", default_value_t = 30,
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) ttl: u64,
     /// Directory of the store that services are registered in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// How services are registered, as for an engine: plain, json, skydns, registrator
     #[arg(
         long,
-        env = "BERTH_REGISTRY_LAYOUT",
+        env,
         value_name = "LAYOUT[,..]",
         value_parser = layout(),
         value_delimiter = ',',

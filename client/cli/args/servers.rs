@@ -16,13 +16,13 @@ use super::tls::{ApiTls, StoreTlsFlags, TlsFlags};
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StoreFlags {
     /// The member's name
-    #[arg(long, env = "BERTH_NAME", default_value = "default", help_heading = "Store")]
+    #[arg(long, env, default_value = "default", help_heading = "Store")]
     pub(crate) name: String,
     /// Addresses for clients, separated by commas; port 0 takes a free one
     #[arg(
         long,
         alias = "listen-client-urls",
-        env = "BERTH_LISTEN_CLIENT",
+        env,
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
         default_value = "127.0.0.1:2379,127.0.0.1:4001",
@@ -33,7 +33,7 @@ pub(crate) struct StoreFlags {
     #[arg(
         long,
         alias = "listen-peer-urls",
-        env = "BERTH_LISTEN_PEER",
+        env,
         value_name = "HOST:PORT",
         default_value = "127.0.0.1:2380",
         help_heading = "Store"
@@ -42,7 +42,7 @@ pub(crate) struct StoreFlags {
     /// URLs that clients are told to use; where the store listens unless given
     #[arg(
         long,
-        env = "BERTH_ADVERTISE_CLIENT_URLS",
+        env,
         value_name = "URL[,..]",
         value_delimiter = ',',
         help_heading = "Store"
@@ -51,7 +51,7 @@ pub(crate) struct StoreFlags {
     /// URLs that the other members are told to use; where this one listens for them unless given
     #[arg(
         long,
-        env = "BERTH_INITIAL_ADVERTISE_PEER_URLS",
+        env,
         value_name = "URL[,..]",
         value_delimiter = ',',
         help_heading = "Store"
@@ -60,30 +60,20 @@ pub(crate) struct StoreFlags {
     /// All members that form the cluster, this one too; without it the member is alone
     ///
     /// It counts at the first start only: a data directory that holds a member goes on as that one.
-    #[arg(
-        long,
-        env = "BERTH_INITIAL_CLUSTER",
-        value_name = "NAME=URL[,..]",
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "NAME=URL[,..]", help_heading = "Store")]
     pub(crate) initial_cluster: Option<String>,
     /// Directory in another store where the members that form the cluster find each other, in place of --initial-cluster
     ///
     /// Beforehand: curl URL/_config/size -X PUT -d value=3
-    #[arg(long, env = "BERTH_DISCOVERY", value_name = "URL", help_heading = "Store")]
+    #[arg(long, env, value_name = "URL", help_heading = "Store")]
     pub(crate) discovery: Option<String>,
     /// HTTP proxy for --discovery
-    #[arg(
-        long,
-        env = "BERTH_DISCOVERY_PROXY",
-        value_name = "HOST:PORT",
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "HOST:PORT", help_heading = "Store")]
     pub(crate) discovery_proxy: Option<String>,
     /// What to do if the cluster of --discovery is full: exit, or proxy to run as a gateway to it
     #[arg(
         long,
-        env = "BERTH_DISCOVERY_FALLBACK",
+        env,
         value_name = "WHAT",
         default_value = "exit",
         value_parser = ["exit", "proxy"],
@@ -93,33 +83,18 @@ pub(crate) struct StoreFlags {
     /// Domain whose SRV records name the members that form the cluster, in place of --initial-cluster
     ///
     /// _etcd-server._tcp.DOMAIN and _etcd-server-ssl._tcp.DOMAIN are asked for; this member is known by its address.
-    #[arg(
-        long,
-        env = "BERTH_DISCOVERY_SRV",
-        value_name = "DOMAIN",
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "DOMAIN", help_heading = "Store")]
     pub(crate) discovery_srv: Option<String>,
     /// The cluster, if the domain has several: _etcd-server-NAME._tcp
-    #[arg(
-        long,
-        env = "BERTH_DISCOVERY_SRV_NAME",
-        value_name = "NAME",
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "NAME", help_heading = "Store")]
     pub(crate) discovery_srv_name: Option<String>,
     /// DNS server for the records; those of /etc/resolv.conf unless given
-    #[arg(
-        long,
-        env = "BERTH_DNS_SERVER",
-        value_name = "IP:PORT",
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "IP:PORT", help_heading = "Store")]
     pub(crate) dns_server: Option<SocketAddr>,
     /// new: the members named form a cluster now. existing: this one was added to a cluster that is there, and joins it
     #[arg(
         long,
-        env = "BERTH_INITIAL_CLUSTER_STATE",
+        env,
         value_name = "STATE",
         default_value = "new",
         value_parser = ["new", "existing"],
@@ -129,7 +104,7 @@ pub(crate) struct StoreFlags {
     /// Tells apart clusters that are formed at the same URLs; the same for all members
     #[arg(
         long,
-        env = "BERTH_INITIAL_CLUSTER_TOKEN",
+        env,
         value_name = "TOKEN",
         default_value = "berth-cluster",
         help_heading = "Store"
@@ -139,12 +114,12 @@ pub(crate) struct StoreFlags {
     ///
     /// The member is the first of a new cluster then, to which others can be added; those of the old one can never join it. It is
     /// refused while a majority answers. Once done it is not done again: a flag that was forgotten does no harm.
-    #[arg(long, env = "BERTH_FORCE_NEW_CLUSTER", help_heading = "Store")]
+    #[arg(long, env, help_heading = "Store")]
     pub(crate) force_new_cluster: bool,
     /// Entries of the log between two snapshots
     #[arg(
         long,
-        env = "BERTH_SNAPSHOT_COUNT",
+        env,
         value_name = "N",
         default_value_t = 10_000,
         value_parser = clap::value_parser!(u64).range(1..),
@@ -152,27 +127,15 @@ pub(crate) struct StoreFlags {
     )]
     pub(crate) snapshot_count: u64,
     /// Milliseconds between two heartbeats of a leader
-    #[arg(
-        long,
-        env = "BERTH_HEARTBEAT_INTERVAL",
-        value_name = "MS",
-        default_value_t = 100,
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "MS", default_value_t = 100, help_heading = "Store")]
     pub(crate) heartbeat_interval: u64,
     /// Milliseconds without a heartbeat until the members elect another leader: at least 5 heartbeats
-    #[arg(
-        long,
-        env = "BERTH_ELECTION_TIMEOUT",
-        value_name = "MS",
-        default_value_t = 1_000,
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "MS", default_value_t = 1_000, help_heading = "Store")]
     pub(crate) election_timeout: u64,
     /// Connections of all clients; more wait until others end. A low limit of open files lowers it
     #[arg(
         long,
-        env = "BERTH_MAX_CONNECTIONS",
+        env,
         value_name = "N",
         default_value_t = ClientLimits::default().connections,
         value_parser = at_least_one,
@@ -182,7 +145,7 @@ pub(crate) struct StoreFlags {
     /// Connections from one address (IPv6: from one /64 network); another one is closed at once
     #[arg(
         long,
-        env = "BERTH_MAX_CONNECTIONS_PER_ADDRESS",
+        env,
         value_name = "N",
         default_value_t = ClientLimits::default().connections_per_address,
         value_parser = at_least_one,
@@ -192,7 +155,7 @@ pub(crate) struct StoreFlags {
     /// Open watches; another one is refused with 503
     #[arg(
         long,
-        env = "BERTH_MAX_WATCHES",
+        env,
         value_name = "N",
         default_value_t = ClientLimits::default().watches,
         value_parser = at_least_one,
@@ -202,7 +165,7 @@ pub(crate) struct StoreFlags {
     /// Origins whose web pages may read answers, separated by commas; * for all
     #[arg(
         long,
-        env = "BERTH_CORS",
+        env,
         value_name = "ORIGIN[,..]",
         default_value = "",
         help_heading = "Store"
@@ -211,7 +174,7 @@ pub(crate) struct StoreFlags {
     /// Hosts that requests without TLS may name; others are refused. All without it, and with *
     #[arg(
         long,
-        env = "BERTH_HOST_WHITELIST",
+        env,
         value_name = "HOST[,..]",
         value_delimiter = ',',
         help_heading = "Store"
@@ -221,7 +184,7 @@ pub(crate) struct StoreFlags {
     #[arg(
         long,
         alias = "listen-metrics-urls",
-        env = "BERTH_LISTEN_METRICS",
+        env,
         value_name = "HOST:PORT[,..]",
         value_delimiter = ',',
         help_heading = "Store"
@@ -254,7 +217,7 @@ pub(crate) struct EngineFlags {
     /// Directory for sockets and files that need not survive a reboot
     #[arg(
         long,
-        env = "BERTH_RUN_DIR",
+        env,
         value_name = "DIR",
         default_value = "/run/berth",
         help_heading = "Engine"
@@ -263,7 +226,7 @@ pub(crate) struct EngineFlags {
     /// Socket of the Docker Engine API
     #[arg(
         long,
-        env = "BERTH_SOCKET",
+        env,
         value_name = "PATH",
         default_value = "/run/berth/berth.sock",
         help_heading = "Engine"
@@ -272,7 +235,7 @@ pub(crate) struct EngineFlags {
     /// TCP port of the Docker Engine API, such as tcp://0.0.0.0:2376; only with --tlsverify. --host does the same
     #[arg(
         long,
-        env = "BERTH_LISTEN",
+        env,
         value_name = "tcp://HOST:PORT[,..]",
         value_delimiter = ',',
         help_heading = "Engine"
@@ -284,23 +247,18 @@ pub(crate) struct EngineFlags {
     #[arg(long, env = "BERTH_TLS_CRL", value_name = "FILE", help_heading = "Engine")]
     pub(crate) tlscrl: Option<PathBuf>,
     /// Group that may use the socket besides root; docker unless given, if there is such a group
-    #[arg(
-        long,
-        env = "BERTH_SOCKET_GROUP",
-        value_name = "GROUP",
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "GROUP", help_heading = "Engine")]
     pub(crate) socket_group: Option<String>,
     /// Handle TLS and HTTP of clients in a process without root and without capabilities
     ///
     /// It sees no file and no network of the host, and can make no system calls but those that move bytes between open sockets. The
     /// engine behind it, still root, takes requests of a known form. If that process ends, so does this one; containers run on.
-    #[arg(long, env = "BERTH_PRIVILEGE_SPLIT", help_heading = "Engine")]
+    #[arg(long, env, help_heading = "Engine")]
     pub(crate) privilege_split: bool,
     /// User of that process, by number or name; run nothing else as this user
     #[arg(
         long,
-        env = "BERTH_FRONT_USER",
+        env,
         value_name = "USER[:GROUP]",
         default_value = "65533:65533",
         requires = "privilege_split",
@@ -308,16 +266,16 @@ pub(crate) struct EngineFlags {
     )]
     pub(crate) front_user: String,
     /// Name of the network bridge
-    #[arg(long, env = "BERTH_BRIDGE", default_value = "berth0", help_heading = "Engine")]
+    #[arg(long, env, default_value = "berth0", help_heading = "Engine")]
     pub(crate) bridge: String,
     /// Addresses of the containers, such as 172.29.0.0/16; unless given, the first start takes a /20 that the host does not use,
     /// and the later ones keep it
-    #[arg(long, env = "BERTH_SUBNET", value_name = "CIDR", help_heading = "Engine")]
+    #[arg(long, env, value_name = "CIDR", help_heading = "Engine")]
     pub(crate) subnet: Option<String>,
     /// Block of addresses, and the length of each prefix, for networks that are made without a subnet; may be given several times
     #[arg(
         long,
-        env = "BERTH_DEFAULT_ADDRESS_POOL",
+        env,
         value_name = "base=CIDR,size=LENGTH",
         value_delimiter = ';',
         help_heading = "Engine"
@@ -326,38 +284,32 @@ pub(crate) struct EngineFlags {
     /// Longest packet of the containers' networks; that of the host's default route unless given
     #[arg(
         long,
-        env = "BERTH_MTU",
+        env,
         value_name = "BYTES",
         value_parser = clap::value_parser!(u32).range(68..=65535),
         help_heading = "Engine"
     )]
     pub(crate) mtu: Option<u32>,
     /// Mirror of Docker Hub that the engine asks first; may be given several times
-    #[arg(
-        long,
-        env = "BERTH_REGISTRY_MIRROR",
-        value_name = "URL",
-        value_delimiter = ',',
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "URL", value_delimiter = ',', help_heading = "Engine")]
     pub(crate) registry_mirror: Vec<String>,
     /// Registry (HOST, HOST:PORT or a network) to use without verified TLS, as registries on this host always are; may be given
     /// several times
     #[arg(
         long,
-        env = "BERTH_INSECURE_REGISTRY",
+        env,
         value_name = "HOST",
         value_delimiter = ',',
         help_heading = "Engine"
     )]
     pub(crate) insecure_registry: Vec<String>,
     /// Name of the nftables table
-    #[arg(long, env = "BERTH_TABLE", default_value = "berth", help_heading = "Engine")]
+    #[arg(long, env, default_value = "berth", help_heading = "Engine")]
     pub(crate) table: String,
     /// Name of the cgroup above those of the containers
     #[arg(
         long,
-        env = "BERTH_CGROUP_PARENT",
+        env,
         value_name = "NAME",
         default_value = "berth",
         help_heading = "Engine"
@@ -369,29 +321,24 @@ pub(crate) struct EngineFlags {
     /// user dockremap. Images, containers and volumes of each range are apart, in a directory of their own.
     #[arg(
         long,
-        env = "BERTH_USERNS_REMAP",
+        env,
         value_name = "default|USER[:GROUP]",
         conflicts_with = "userns_range",
         help_heading = "Engine"
     )]
     pub(crate) userns_remap: Option<String>,
     /// The same with these users and groups of the host, at least 65536, instead of a user's range
-    #[arg(
-        long,
-        env = "BERTH_USERNS_RANGE",
-        value_name = "FIRST+COUNT",
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "FIRST+COUNT", help_heading = "Engine")]
     pub(crate) userns_range: Option<String>,
     /// On SIGTERM stop the containers and take down bridge, table and cgroups
     ///
     /// Without it running containers go on, and the next start of the engine adopts them.
-    #[arg(long, env = "BERTH_STOP_CONTAINERS", help_heading = "Engine")]
+    #[arg(long, env, help_heading = "Engine")]
     pub(crate) stop_containers: bool,
     /// Name or address by which others reach this host: published ports are registered there
     #[arg(
         long,
-        env = "BERTH_ADVERTISE_HOST",
+        env,
         value_name = "HOST",
         value_parser = host,
         help_heading = "Engine"
@@ -400,7 +347,7 @@ pub(crate) struct EngineFlags {
     /// Seconds that a container's key outlives its engine, which renews it after a third of that time
     #[arg(
         long,
-        env = "BERTH_TTL",
+        env,
         value_name = "SECONDS",
         default_value_t = 30,
         value_parser = clap::value_parser!(u64).range(1..=86_400),
@@ -410,7 +357,7 @@ pub(crate) struct EngineFlags {
     /// User that registers containers, if the users of the store are switched on
     #[arg(
         long,
-        env = "BERTH_STORE_USERNAME",
+        env,
         hide_env_values = true,
         value_name = "NAME:PASSWORD",
         help_heading = "Engine"
@@ -419,7 +366,7 @@ pub(crate) struct EngineFlags {
     /// Directory of the store that containers are registered in
     #[arg(
         long,
-        env = "BERTH_PREFIX",
+        env,
         value_name = "KEY",
         default_value = "/services",
         help_heading = "Engine"
@@ -428,7 +375,7 @@ pub(crate) struct EngineFlags {
     /// How containers are registered, separated by commas: plain, json, skydns, registrator, traefik
     #[arg(
         long,
-        env = "BERTH_REGISTRY_LAYOUT",
+        env,
         value_name = "LAYOUT[,..]",
         value_parser = layout(),
         value_delimiter = ',',
@@ -490,15 +437,10 @@ pub(crate) struct DevArgs {
     /// TOML file with flags of this command by their names; flags and variables count before it
     ///
     /// For example: listen-client = ["10.0.0.1:2379"]
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Directory for all data: store/ and engine/ below it
-    #[arg(
-        long,
-        env = "BERTH_DATA_DIR",
-        value_name = "DIR",
-        default_value = "/var/lib/berth"
-    )]
+    #[arg(long, env, value_name = "DIR", default_value = "/var/lib/berth")]
     pub(crate) data_dir: PathBuf,
     #[command(flatten)]
     pub(crate) store: StoreFlags,
@@ -517,15 +459,10 @@ pub(crate) struct StoreArgs {
     /// TOML file with flags of this command by their names; flags and variables count before it
     ///
     /// For example: listen-client = ["10.0.0.1:2379"]
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Directory for the data; one store at a time may use it
-    #[arg(
-        long,
-        env = "BERTH_DATA_DIR",
-        value_name = "DIR",
-        default_value = "/var/lib/berth/store"
-    )]
+    #[arg(long, env, value_name = "DIR", default_value = "/var/lib/berth/store")]
     pub(crate) data_dir: PathBuf,
     #[command(flatten)]
     pub(crate) store: StoreFlags,
@@ -544,18 +481,13 @@ pub(crate) struct EngineArgs {
     /// TOML file with flags of this command by their names; flags and variables count before it
     ///
     /// For example: listen-client = ["10.0.0.1:2379"]
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Directory for images, containers and records; one engine at a time may use it
-    #[arg(
-        long,
-        env = "BERTH_DATA_DIR",
-        value_name = "DIR",
-        default_value = "/var/lib/berth/engine"
-    )]
+    #[arg(long, env, value_name = "DIR", default_value = "/var/lib/berth/engine")]
     pub(crate) data_dir: PathBuf,
     /// Members of the store to register containers in; without it none are registered
-    #[arg(long, env = "BERTH_STORE", value_name = "URL[,URL]")]
+    #[arg(long, env, value_name = "URL[,URL]")]
     pub(crate) store: Option<String>,
     #[command(flatten)]
     pub(crate) store_tls: StoreTlsFlags,

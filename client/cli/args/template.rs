@@ -38,7 +38,7 @@ pub(crate) struct TemplateArgs {
     #[arg(long, value_name = "MIN[:MAX]", value_parser = wait, default_value = "100ms:2s")]
     pub(crate) wait: Wait,
     /// Directory of the store that engines register containers in
-    #[arg(long, env = "BERTH_PREFIX", value_name = "KEY", default_value = "/services")]
+    #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
     /// A template and the file that is made of it, or a resource or the folder of confd
     #[arg(required = true, value_name = "FILE[:TARGET]", value_parser = pair)]
