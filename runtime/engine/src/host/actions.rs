@@ -48,7 +48,6 @@ use crate::model::inputs::{Ended, Input, Reply};
 use crate::model::lifecycle::Outcome;
 use crate::model::merge;
 
-pub(crate) use launch::published;
 pub(crate) use mounts::InitProgram;
 pub(crate) use ports::ChosenPorts;
 pub(crate) use probe::DueProbe;

@@ -21,7 +21,7 @@ mod found;
 mod health;
 mod joined;
 mod known_names;
-mod linked;
+mod links;
 mod networks;
 mod places;
 mod runs;
@@ -51,7 +51,7 @@ use crate::service::records::Records;
 pub(crate) use answers::Answers;
 pub(crate) use entries::Entries;
 pub(crate) use found::Announced;
-pub(crate) use known_names::{KnownNames, ToldNames};
+pub(crate) use known_names::KnownNames;
 
 /// Inputs that share a flush of the records at most. An answer waits for those that come after it.
 const SHARED_FLUSH: usize = 64;
@@ -110,8 +110,6 @@ pub(crate) struct Entry {
     pub(crate) ends: Damping,
     /// What was published of it last.
     pub(crate) listed: Option<Arc<Registration>>,
-    /// What the resolvers know of it.
-    pub(crate) told_names: Option<ToldNames>,
 }
 
 impl Entry {
@@ -156,7 +154,6 @@ impl Entry {
             damping: Damping::of_health(),
             ends: Damping::of_ends(),
             listed: None,
-            told_names: None,
         }
     }
 

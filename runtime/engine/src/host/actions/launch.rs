@@ -7,7 +7,7 @@ use std::sync::Arc;
 use berth_dns::{resolv_conf, resolv_conf_with};
 use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, NewNetwork, Root, Users};
 use berth_images::{ContainerLayers, Ids, ImageError};
-use berth_plan::{Network, Placement, Plan, PlanError, Protocol, PublishedPort};
+use berth_plan::{Network, Placement, Plan, PlanError, PublishedPort};
 use berth_wire::failure::chain;
 
 use super::Actions;
@@ -18,6 +18,7 @@ use crate::model::clock;
 use crate::model::container::{Container, NetworkState, PublishedAt};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::{Input, Launched, Recorded};
+use crate::model::places::published;
 
 /// The host's names and addresses.
 const HOSTS: &str = "/etc/hosts";
@@ -391,23 +392,6 @@ fn host_address(
 fn is_pair(one: &PublishedPort, other: &PublishedPort) -> bool {
     let port = |port: &PublishedPort| (port.container_port, port.protocol, port.host_port, port.last_port);
     one.host_ip == EVERYWHERE && other.host_ip == EVERYWHERE6 && port(one) == port(other)
-}
-
-/// The ports as a plan has them.
-pub(crate) fn published(ports: &[PublishedAt]) -> Vec<PublishedPort> {
-    let one = |port: &PublishedAt| PublishedPort {
-        container_port: port.container_port,
-        protocol: if port.protocol == "udp" {
-            Protocol::Udp
-        } else {
-            Protocol::Tcp
-        },
-        host_ip: port.host_ip,
-        host_port: port.host_port,
-        last_port: 0,
-        more: port.more,
-    };
-    ports.iter().map(one).collect()
 }
 
 pub(super) fn host_failure(error: ExecError) -> LaunchFailure {

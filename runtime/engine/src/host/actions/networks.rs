@@ -9,11 +9,12 @@ use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
 use berth_plan::{Endpoint, port_steps};
 
 use super::Actions;
-use super::launch::{choose_ports, published};
+use super::launch::choose_ports;
 use crate::model::container::{Address, Container, NetworkState, PublishedAt};
 use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
 use crate::model::networks::{Network, NetworkSpec, mac_of};
+use crate::model::places::published;
 
 /// Readable by everybody in the container.
 const FILE_MODE: u32 = 0o644;

@@ -39,7 +39,7 @@ impl EventLoop {
         } else {
             (old.attachments.clone(), old.links.clone())
         };
-        resolved.host_config.links = self.link_documents(&old.name, &links);
+        resolved.host_config.links = self.link_targets().documents(&old.name, &links);
         keep_volumes(&old.spec, &mut resolved.spec);
         name_volumes(&mut resolved.spec)?;
         self.offer(&id, |container| {

@@ -35,7 +35,7 @@ impl EventLoop {
         drain::time(&resolved.config.labels)?;
         OwnChecks::of_labels(&resolved.config.labels, None)?;
         let (attachments, links) = self.connections(&spec.request)?;
-        resolved.host_config.links = self.link_documents(&name, &links);
+        resolved.host_config.links = self.link_targets().documents(&name, &links);
         name_volumes(&mut resolved.spec)?;
         let container = Container {
             id: id.clone(),

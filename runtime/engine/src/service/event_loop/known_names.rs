@@ -1,117 +1,139 @@
 //! Which names containers may know, and where they reach each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use super::EventLoop;
+use super::{Entries, EventLoop};
 use crate::host::dns::{Entry, NameTable, Place, View};
 use crate::model::container::{Address, Container, NetworkState, PublishedAt, Status};
 use crate::model::lifecycle::Phase;
-use crate::model::names::SHORT_ID;
+use crate::model::names::{Names, SHORT_ID};
+use crate::model::networks::{Network, Networks};
 
-/// What the resolvers were told, beside what each container has of it. A table made anew would cost each start of a thousand
-/// containers more than its own work.
+/// What the resolvers were told. Only changes reach them: a table made anew would cost each start of a thousand containers more
+/// than its own work.
 #[derive(Debug, Default)]
 pub(crate) struct KnownNames {
-    /// There is somebody who may ask.
+    /// A container may ask.
     asks: bool,
     /// The state of the networks that it was made from.
     networks: u64,
-    /// What was told of containers that have gone since.
-    left: Vec<Entry>,
+    /// By the ids of containers.
+    published: BTreeMap<String, PublishedNames>,
     /// Containers with links: what their targets do counts for them, too.
     linked: BTreeSet<String>,
 }
 
-/// What was told of a container, and of which: as long as the pointer leads there, nothing in it has changed.
+/// The entry of a container, and what it was made from: as long as the pointer leads there, nothing in the container has changed.
 #[derive(Debug)]
-pub(crate) struct ToldNames(Weak<Container>, Entry);
-
-impl ToldNames {
-    /// Links lead to others, which may have changed.
-    fn is_current(&self, container: &Arc<Container>) -> bool {
-        std::ptr::eq(self.0.as_ptr(), Arc::as_ptr(container)) && !has_links(container)
-    }
+struct PublishedNames {
+    source: Weak<Container>,
+    entry: Entry,
 }
 
-impl KnownNames {
-    /// A container is gone.
-    pub(super) fn leave(&mut self, told: Option<ToldNames>) {
-        self.left.extend(told.map(|ToldNames(_, told)| told));
-    }
+/// What names are made from.
+#[derive(Debug, Clone, Copy)]
+struct Sources<'a> {
+    containers: &'a Entries,
+    networks: &'a Networks,
+    names: &'a Names,
+}
+
+/// What has to change in the resolvers' table.
+#[derive(Debug, Default)]
+struct Changes {
+    networks: bool,
+    gone: Vec<Entry>,
+    come: Vec<Entry>,
 }
 
 impl EventLoop {
     /// Has all resolvers answer by what is true now.
     pub(super) fn publish_names(&mut self) {
+        let shared = &self.actions.shared;
         // Where there is nobody to ask, starts are not to pay for it.
-        let asks = self.networks.has_users() || self.actions.shared.resolvers.has_names();
-        let is_new = self.known_names.asks != asks || self.known_names.networks != self.networks.changes();
-        let is_there =
-            |entry: &super::Entry| asks && is_present(entry) && entry.container.run.place.is_some();
-        let mut touched = self.containers.take_for_names();
-        touched.extend(self.known_names.linked.iter().cloned());
-        if is_new {
-            touched.extend(self.containers.keys().cloned());
-        }
-        let (mut gone, mut come) = (std::mem::take(&mut self.known_names.left), Vec::new());
-        for id in touched {
-            let Some(entry) = self.containers.get(&id) else {
-                self.known_names.linked.remove(&id);
-                continue;
-            };
-            let is_changed = match &entry.told_names {
-                None => is_there(entry),
-                Some(told) => is_new || !is_there(entry) || !told.is_current(&entry.container),
-            };
-            if !is_changed {
-                continue;
-            }
-            if has_links(&entry.container) {
-                self.known_names.linked.insert(id.clone());
-            }
-            let entry = &self.containers[&id];
-            let place = entry.container.run.place.as_ref().filter(|_| is_there(entry));
-            let now = place.map(|place| self.named(&entry.container, place));
-            let of = Arc::downgrade(&entry.container);
-            let Some(entry) = self.containers.published(&id) else {
-                continue;
-            };
-            let told = now.clone().map(|now| ToldNames(of, now));
-            let before = std::mem::replace(&mut entry.told_names, told).map(|ToldNames(_, before)| before);
-            if before != now {
-                gone.extend(before);
-                come.extend(now);
-            }
-        }
-        (self.known_names.asks, self.known_names.networks) = (asks, self.networks.changes());
-        if is_new || !gone.is_empty() || !come.is_empty() {
-            self.actions.shared.resolvers.change(|table| {
-                if is_new {
-                    self.tell_networks(table);
+        let asks = self.networks.has_users() || shared.resolvers.has_names();
+        let touched = self.containers.take_for_names();
+        let sources = Sources {
+            containers: &self.containers,
+            networks: &self.networks,
+            names: &self.names,
+        };
+        let changes = self.known_names.update(sources, touched, asks);
+        if changes.networks || !changes.gone.is_empty() || !changes.come.is_empty() {
+            shared.resolvers.change(|table| {
+                if changes.networks {
+                    table.host = Some(shared.host.into());
+                    tell_subnets(table, self.networks.ready().into_iter().filter(|_| asks));
                 }
-                gone.iter().for_each(|entry| table.remove(entry));
-                come.iter().for_each(|entry| table.insert(entry));
+                changes.gone.iter().for_each(|entry| table.remove(entry));
+                changes.come.iter().for_each(|entry| table.insert(entry));
             });
         }
     }
+}
 
-    fn tell_networks(&self, table: &mut NameTable) {
-        table.host = Some(self.actions.shared.host.into());
-        let networks = self
-            .networks
-            .ready()
-            .into_iter()
-            .filter(|_| self.known_names.asks);
-        (table.subnets, table.subnets6) = (Vec::new(), Vec::new());
-        for network in networks {
-            table.subnets.push(network.subnet);
-            let subnet6 = network.ipv6.as_ref().map(|ipv6| ipv6.subnet);
-            table.subnets6.extend(subnet6);
+impl KnownNames {
+    /// Takes note of the present state; `touched` has the containers that may have changed or gone since the last call.
+    fn update(&mut self, sources: Sources<'_>, mut touched: BTreeSet<String>, asks: bool) -> Changes {
+        let mut changes = Changes {
+            networks: self.asks != asks || self.networks != sources.networks.changes(),
+            ..Changes::default()
+        };
+        (self.asks, self.networks) = (asks, sources.networks.changes());
+        touched.extend(self.linked.iter().cloned());
+        if changes.networks {
+            touched.extend(sources.containers.keys().cloned());
         }
+        for id in touched {
+            let present = sources
+                .containers
+                .get(&id)
+                .filter(|entry| asks && is_present(entry));
+            let placed =
+                present.and_then(|entry| Some((&entry.container, entry.container.run.place.as_ref()?)));
+            let Some((container, place)) = placed else {
+                self.linked.remove(&id);
+                changes
+                    .gone
+                    .extend(self.published.remove(&id).map(|before| before.entry));
+                continue;
+            };
+            if !changes.networks
+                && self
+                    .published
+                    .get(&id)
+                    .is_some_and(|before| before.is_current(container))
+            {
+                continue;
+            }
+            if has_links(container) {
+                self.linked.insert(id.clone());
+            }
+            let entry = sources.named(container, place);
+            let now = PublishedNames {
+                source: Arc::downgrade(container),
+                entry: entry.clone(),
+            };
+            let before = self.published.insert(id, now).map(|before| before.entry);
+            if before.as_ref() != Some(&entry) {
+                changes.gone.extend(before);
+                changes.come.push(entry);
+            }
+        }
+        changes
     }
+}
 
+impl PublishedNames {
+    /// Links lead to others, which may have changed.
+    fn is_current(&self, container: &Arc<Container>) -> bool {
+        std::ptr::eq(self.source.as_ptr(), Arc::as_ptr(container)) && !has_links(container)
+    }
+}
+
+impl Sources<'_> {
     /// What a container that is at `place` adds to the table.
     fn named(&self, container: &Container, place: &NetworkState) -> Entry {
         let mut view = View::default();
@@ -158,6 +180,15 @@ impl EventLoop {
                 view.own.insert(link.alias.to_lowercase(), there);
             }
         }
+    }
+}
+
+fn tell_subnets<'a>(table: &mut NameTable, networks: impl Iterator<Item = &'a Network>) {
+    (table.subnets, table.subnets6) = (Vec::new(), Vec::new());
+    for network in networks {
+        table.subnets.push(network.subnet);
+        let subnet6 = network.ipv6.as_ref().map(|ipv6| ipv6.subnet);
+        table.subnets6.extend(subnet6);
     }
 }
 

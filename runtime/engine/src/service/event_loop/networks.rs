@@ -228,7 +228,7 @@ impl EventLoop {
         let id_of = |word: &str| self.id_of(word).ok();
         let mut wanted = attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
-        let mut services = BTreeMap::new();
+        let (targets, mut services) = (self.link_targets(), BTreeMap::new());
         // In a network of users a link is a name.
         if let Some(first) = wanted
             .first_mut()
@@ -239,11 +239,12 @@ impl EventLoop {
             }
             let places = wanted.iter_mut().filter(|place| !place.is_own());
             for link in places.flat_map(|place| &mut place.links) {
-                self.add_service(link, &mut services)?;
+                targets.add_service(link, &mut services)?;
             }
             return Ok((wanted, Vec::new()));
         }
-        let links: Result<Vec<TargetAlias>, _> = links.map(|word| self.link(word, &mut services)).collect();
+        let links: Result<Vec<TargetAlias>, _> =
+            links.map(|word| targets.link(word, &mut services)).collect();
         Ok((wanted, links?))
     }
 

@@ -249,7 +249,6 @@ impl EventLoop {
         if let Some(entry) = self.containers.remove(id) {
             entry.run.send_modify(|run| run.removed = true);
             self.announced.leave(entry.listed.is_some());
-            self.known_names.leave(entry.told_names);
         }
     }
 

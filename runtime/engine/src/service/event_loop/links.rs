@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use berth_plan::{LinkedHost, ServicePort};
 
-use super::EventLoop;
+use super::{Entries, EventLoop};
+use crate::host::service_links::ServiceLinks;
 use crate::model::attachments::TargetAlias;
 use crate::model::container::{Container, NetworkState, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::lifecycle::Phase;
 use crate::model::links;
+use crate::model::names::Names;
 use crate::model::network_failure::NetworkFailure;
 use crate::model::services::LinkedService;
 
@@ -38,9 +40,17 @@ impl Container {
     }
 }
 
-impl EventLoop {
+/// What links can lead to: the containers of this engine, and services elsewhere. It only reads them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LinkTargets<'a> {
+    containers: &'a Entries,
+    names: &'a Names,
+    services: &'a ServiceLinks,
+}
+
+impl LinkTargets<'_> {
     /// Links as an inspect shows them.
-    pub(super) fn link_documents(&self, name: &str, links: &[TargetAlias]) -> Option<Vec<String>> {
+    pub(super) fn documents(&self, name: &str, links: &[TargetAlias]) -> Option<Vec<String>> {
         let documents = links.iter().filter_map(|link| {
             let target = match &link.service {
                 Some(_) => &link.target,
@@ -57,7 +67,12 @@ impl EventLoop {
         word: &str,
         services: &mut BTreeMap<String, LinkedService>,
     ) -> Result<TargetAlias, NetworkFailure> {
-        let id_of = |word: &str| self.id_of(word).ok();
+        let id_of = |word: &str| {
+            self.names
+                .find(word, self.containers.keys())
+                .ok()
+                .map(ToOwned::to_owned)
+        };
         let missing = match TargetAlias::understand(word, &id_of) {
             Err(missing @ NetworkFailure::NoLinked { .. }) => missing,
             understood => return understood,
@@ -81,7 +96,7 @@ impl EventLoop {
             return Ok(());
         }
         if !services.contains_key(&link.target) {
-            let ports = self.actions.shared.service_links.ports(&link.target);
+            let ports = self.services.ports(&link.target);
             if !ports.is_empty() {
                 let service = LinkedService::new(services.len(), ports)?;
                 services.insert(link.target.clone(), service);
@@ -131,7 +146,7 @@ impl EventLoop {
     }
 
     fn service_ports(&self, link: &TargetAlias, service: &LinkedService) -> Vec<ServicePort> {
-        let now = self.actions.shared.service_links.ports(&link.target);
+        let now = self.services.ports(&link.target);
         let ports = service.all_ports(now).into_iter();
         let ports = ports.map(|(port, protocol)| ServicePort {
             service: link.target.clone(),
@@ -140,6 +155,16 @@ impl EventLoop {
             protocol,
         });
         ports.collect()
+    }
+}
+
+impl EventLoop {
+    pub(super) fn link_targets(&self) -> LinkTargets<'_> {
+        LinkTargets {
+            containers: &self.containers,
+            names: &self.names,
+            services: &self.actions.shared.service_links,
+        }
     }
 
     /// The containers that are linked to this one get its new address.
@@ -154,7 +179,7 @@ impl EventLoop {
         for other in linked {
             let container = Arc::clone(&self.containers[&other].container);
             // One of several may be down just now: its line stays as it is then.
-            let Ok(Linked { hosts, .. }) = self.linked(&container) else {
+            let Ok(Linked { hosts, .. }) = self.link_targets().linked(&container) else {
                 continue;
             };
             let saved = self.update(&other, |container| {
