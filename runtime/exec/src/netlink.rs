@@ -14,7 +14,7 @@ mod wiring;
 
 use std::fmt;
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -195,7 +195,15 @@ fn set_bridge_up(
 /// The longest packet of the interface that the default route leads to: one that a container sends must fit through there,
 /// and in clouds and VPNs that is less than Ethernet takes.
 fn way_out_mtu(socket: &mut Socket) -> io::Result<u32> {
-    let routes = std::fs::read_to_string("/proc/thread-self/net/route")?;
+    let mut routes = String::new();
+    // The kernel lists routes by rising destination, and takes long to print hundreds: the default routes come first.
+    for line in BufReader::new(File::open("/proc/thread-self/net/route")?).lines() {
+        let line = line?;
+        if !routes.is_empty() && line.split_whitespace().nth(1) != Some("00000000") {
+            break;
+        }
+        routes.extend([line.as_str(), "\n"]);
+    }
     let Some(name) = way_out(&routes) else {
         return Ok(ETHERNET_MTU);
     };
@@ -230,24 +238,23 @@ fn check_addresses(
     found: Option<&Link>,
 ) -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("listing the addresses of the host");
-    let links = route::links(socket).map_err(failed())?;
     for other in route::addresses(socket).map_err(failed())? {
-        let taken = format!("{}/{}", other.address, other.prefix_len);
+        let taken = || format!("{}/{}", other.address, other.prefix_len);
         let shorter = bridge.prefix_len.min(other.prefix_len);
         if found.is_some_and(|link| link.index == other.index) {
             if (other.address, other.prefix_len) != (bridge.address, bridge.prefix_len) {
                 return Err(NetworkError::BridgeAddress {
                     name: bridge.name.clone(),
-                    found: taken,
+                    found: taken(),
                     wanted: format!("{}/{}", bridge.address, bridge.prefix_len),
                 });
             }
         } else if masked(other.address, shorter) == masked(bridge.address, shorter) {
-            let link = links.iter().find(|link| link.index == other.index);
+            let link = route::link_at(socket, other.index).map_err(failed())?;
             return Err(NetworkError::SubnetTaken {
                 subnet: format!("{}/{}", bridge.network(), bridge.prefix_len),
-                taken,
-                interface: link.map(|link| link.name.clone()).unwrap_or_default(),
+                taken: taken(),
+                interface: link.map(|link| link.name).unwrap_or_default(),
             });
         }
     }

@@ -38,6 +38,42 @@ impl AddressPool {
     }
 }
 
+/// Subnets that are in use, ordered so that a search through a pool does not compare each candidate with all of them.
+#[derive(Debug)]
+pub(crate) struct TakenSubnets {
+    /// By first address, each with the highest last address up to there.
+    spans: Vec<(u32, u32)>,
+}
+
+impl TakenSubnets {
+    /// Each subnet is given by any of its addresses and the length of its prefix.
+    pub(crate) fn new(subnets: impl Iterator<Item = (Ipv4Addr, u8)>) -> Self {
+        let mut spans: Vec<(u32, u32)> = subnets.map(span).collect();
+        spans.sort_unstable();
+        let mut highest = 0;
+        for (_, last) in &mut spans {
+            highest = highest.max(*last);
+            *last = highest;
+        }
+        Self { spans }
+    }
+
+    /// Whether one of them shares an address with this subnet.
+    pub(crate) fn overlaps(&self, subnet: (Ipv4Addr, u8)) -> bool {
+        let (first, last) = span(subnet);
+        let begun = self.spans.partition_point(|(other, _)| *other <= last);
+        self.spans[..begun]
+            .last()
+            .is_some_and(|(_, highest)| *highest >= first)
+    }
+}
+
+/// The first and the last address of a subnet.
+fn span((address, prefix_len): (Ipv4Addr, u8)) -> (u32, u32) {
+    let hosts = u32::MAX.checked_shr(prefix_len.into()).unwrap_or(0);
+    (u32::from(address) & !hosts, u32::from(address) | hosts)
+}
+
 /// As dockerd writes it.
 impl fmt::Display for AddressPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -84,6 +120,28 @@ impl FromStr for AddressPool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn subnets_overlap_from_inside_and_from_outside() {
+        let subnet = |a, b, c, d, length| (Ipv4Addr::new(a, b, c, d), length);
+        let taken = [
+            subnet(10, 9, 0, 7, 32),
+            subnet(10, 1, 2, 1, 24),
+            subnet(10, 1, 0, 1, 16),
+        ];
+        let taken = TakenSubnets::new(taken.into_iter());
+        for (candidate, overlaps) in [
+            (subnet(10, 0, 255, 0, 24), false),
+            (subnet(10, 1, 0, 0, 24), true),
+            (subnet(10, 1, 255, 0, 24), true),
+            (subnet(10, 2, 0, 0, 24), false),
+            (subnet(10, 9, 0, 0, 24), true),
+            (subnet(10, 9, 0, 8, 29), false),
+            (subnet(10, 0, 0, 0, 8), true),
+        ] {
+            assert_eq!(taken.overlaps(candidate), overlaps, "{candidate:?}");
+        }
+    }
 
     #[test]
     fn pools_are_written_as_dockerd_reads_them() {

@@ -10,7 +10,7 @@ use berth_plan::ipam::{Pool, overlap};
 use berth_plan::{Endpoint, Endpoint6};
 use serde::{Deserialize, Serialize};
 
-use crate::model::address_pool::AddressPool;
+use crate::model::address_pool::{AddressPool, TakenSubnets};
 use crate::model::attachments::{Attachment, BRIDGE, BRIDGE_NETWORK_ID};
 use crate::model::container::Address;
 use crate::model::names::SHORT_ID;
@@ -396,8 +396,10 @@ impl Networks {
 
     /// A subnet that neither a network nor the host uses.
     pub(crate) fn free_subnet(&self, used: &[(Ipv4Addr, u8)]) -> Option<(Ipv4Addr, u8)> {
+        let own = self.by_id.values().map(|entry| entry.network.subnet);
+        let taken = TakenSubnets::new(own.chain(used.iter().copied()));
         let mut subnets = self.pools.iter().flat_map(|pool| pool.subnets(0));
-        subnets.find(|subnet| !self.overlaps(*subnet) && !used.iter().any(|other| overlap(*other, *subnet)))
+        subnets.find(|subnet| !taken.overlaps(*subnet))
     }
 
     /// A name for the interface of a new network.
