@@ -19,6 +19,7 @@ mod growth;
 mod images;
 mod images_pull;
 mod load;
+mod million;
 mod plot;
 mod registered;
 mod sizes;
@@ -32,7 +33,7 @@ use anyhow::Context;
 use containers::Part;
 use figures::rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|cluster|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth|--plot FOLDER] (store, watches included, and containers without a word)";
+const USAGE: &str = "usage: berth-bench [store|watches|cluster|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (store, watches included, and containers without a word)";
 
 fn main() -> ExitCode {
     if let Some(folder) = std::env::var_os("BERTH_PEERS") {
@@ -46,7 +47,8 @@ fn main() -> ExitCode {
         ["cluster"] => cluster::run(),
         ["kills"] => cluster::kills(rounds(cluster::KILLS)),
         ["discovery"] => discovery::run(),
-        ["growth"] => sizes::run(),
+        ["growth"] => sizes::run(&sizes::PARTS),
+        ["growth", part] => sizes::run(&[part]),
         ["soak", minutes] => soak::run(minutes),
         ["--plot"] => growth::run(Path::new("docs/plots")),
         ["--plot", folder] => growth::run(Path::new(folder)),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use berth_harness::{
     Berth, Engine, Scratch, Store, busybox_rootfs, own_network, request, request_unix_within,
 };
@@ -30,16 +30,24 @@ const MEASURED: usize = 20;
 const SUBNET: &str = "10.238.0.0/16";
 const POOL: &str = "base=10.240.0.0/14,size=24";
 
-/// Prints a table with a row for each kind of work.
-pub(crate) fn run() -> anyhow::Result<()> {
+/// The kinds of work, which can be measured one by one.
+pub(crate) const PARTS: [&str; 5] = ["containers", "networks", "keys", "logs", "million"];
+
+/// Prints a table for each of these parts as soon as it is known: the whole takes minutes.
+pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     own_network();
     let berth = Berth::new(crate::berth_program()?);
-    // Each part as soon as it is known: the whole takes minutes.
     let show = |rows: Vec<Vec<String>>| table(&["what", "sizes", "small", "middle", "large"], &rows);
-    show(containers(&berth)?);
-    show(vec![networks(&berth)?]);
-    show(keys(&berth)?);
-    show(vec![logs(&berth)?]);
+    for part in parts {
+        match *part {
+            "containers" => show(containers(&berth)?),
+            "networks" => show(vec![networks(&berth)?]),
+            "keys" => show(keys(&berth)?),
+            "logs" => show(vec![logs(&berth)?]),
+            "million" => crate::million::run(&berth)?,
+            _ => bail!("{part}: the parts are {}", PARTS.join(", ")),
+        }
+    }
     Ok(())
 }
 

@@ -1,0 +1,216 @@
+//! Three members with a million keys: how fast the keys are imported, and how long the largest requests delay other clients.
+
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use berth_harness::{Berth, Cluster, Response, Scratch, Store, request_within};
+
+use crate::figures::{table, wished};
+
+/// Keys of 64 bytes, unless `BERTH_BENCH_KEYS` names another number, and the directories that they are spread over.
+const KEYS: u32 = 1_000_000;
+const DIRECTORIES: u32 = 100;
+
+/// Longest wait for one answer.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Each other client sends a request this often.
+const PACE: Duration = Duration::from_millis(5);
+
+/// The least time of a measurement. A request that takes less is repeated, or followed by quiet if it cannot be.
+const WINDOW: Duration = Duration::from_secs(3);
+
+/// The bytes of the largest value; a store takes a little more.
+const LARGEST_VALUE: usize = 1 << 20;
+
+/// The requests of the other clients: method, target and body.
+const OTHERS: [(&str, &str, &str); 2] = [
+    ("PUT", "/v2/keys/other", "value=1"),
+    ("GET", "/v2/keys/other?quorum=true", ""),
+];
+
+/// Prints the rates of the imports, then a row for each large request.
+pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
+    let keys = wished("BERTH_BENCH_KEYS").unwrap_or(KEYS);
+    let scratch = Scratch::new();
+    let file = scratch.join("keys");
+    write_keys(&file, keys)?;
+    let alone = import(berth, Store::start(berth, &scratch).address(), &file, keys)?;
+    let cluster = Cluster::start(berth, &scratch, 3, &[]);
+    cluster.wait_all();
+    let leader = cluster.client(cluster.leader());
+    let first_term = term(leader)?;
+    let together = import(berth, leader, &file, keys)?;
+    table(
+        &[&format!("import of {keys} keys"), "thousand a second"],
+        &[("one member", alone), ("three members", together)]
+            .map(|(into, rate)| vec![into.to_owned(), format!("{rate:.1}")]),
+    );
+    table(
+        &[
+            "request to the leader",
+            "takes",
+            "others: p99",
+            "more than alone",
+            "longest",
+        ],
+        &large_requests(berth, leader, &scratch)?,
+    );
+    println!(
+        "\nelections since before the import: {}",
+        term(leader)? - first_term
+    );
+    Ok(())
+}
+
+fn write_keys(file: &Path, keys: u32) -> anyhow::Result<()> {
+    let mut out = BufWriter::new(File::create(file)?);
+    for number in 0..keys {
+        let directory = number % DIRECTORIES;
+        writeln!(
+            out,
+            r#"{{"key":"/fill/{directory}/{number}","value":"{number:064}"}}"#
+        )?;
+    }
+    Ok(out.flush()?)
+}
+
+/// Thousands of keys a second.
+fn import(berth: &Berth, address: SocketAddr, file: &Path, keys: u32) -> anyhow::Result<f64> {
+    let begun = Instant::now();
+    command(berth, address, &["import", "--keys", &file.to_string_lossy()])?;
+    Ok(f64::from(keys) / milliseconds(begun.elapsed()))
+}
+
+/// Runs a command without the harness's limit of time; each of its requests has one.
+fn command(berth: &Berth, address: SocketAddr, words: &[&str]) -> anyhow::Result<()> {
+    let url = format!("http://{address}");
+    let ended = berth
+        .command(&[&["--endpoints", &url], words].concat())
+        .output()?;
+    ensure!(
+        ended.status.success(),
+        "{words:?}: {}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
+    Ok(())
+}
+
+fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
+    let send = |method: &str, target: &str, body: &str| ask(leader, (method, target, body)).map(drop);
+    let (backup, value) = (
+        scratch.join("backup"),
+        format!("value={}", "x".repeat(LARGEST_VALUE)),
+    );
+    let take_backup = || {
+        command(berth, leader, &["backup", &backup.to_string_lossy()])?;
+        Ok(std::fs::remove_file(&backup)?)
+    };
+    let requests: [(&str, bool, Request<'_>); 6] = [
+        ("none", false, &|| Ok(())),
+        ("GET of all keys", true, &|| {
+            send("GET", "/v2/keys/?recursive=true", "")
+        }),
+        ("the same, sorted and with quorum", true, &|| {
+            send("GET", "/v2/keys/?recursive=true&sorted=true&quorum=true", "")
+        }),
+        ("backup", true, &take_backup),
+        ("PUT of 1 MiB", true, &|| send("PUT", "/v2/keys/large", &value)),
+        ("DELETE of all keys", false, &|| {
+            send("DELETE", "/v2/keys/fill?recursive=true", "")
+        }),
+    ];
+    let (mut rows, mut alone) = (Vec::new(), None);
+    for (name, repeats, request) in requests {
+        let (takes, waits) = beside_others(leader, repeats, request).context(name.to_owned())?;
+        let (p99, longest) = (waits[waits.len() * 99 / 100], waits[waits.len() - 1]);
+        let figures = [takes, p99, p99 - *alone.get_or_insert(p99), longest];
+        let figures = figures.map(|figure| format!("{figure:.1} ms"));
+        rows.push(std::iter::once(name.to_owned()).chain(figures).collect());
+    }
+    Ok(rows)
+}
+
+type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
+
+/// The milliseconds of the slowest such request, and those that the other clients waited meanwhile, in rising order.
+fn beside_others(leader: SocketAddr, repeats: bool, request: Request<'_>) -> anyhow::Result<(f64, Vec<f64>)> {
+    ask(leader, OTHERS[0])?;
+    let over = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let others = OTHERS.map(|other| scope.spawn(move || keep_asking(leader, other, over)));
+        let takes = fill_window(repeats, request);
+        over.store(true, Ordering::Relaxed);
+        let mut waits = Vec::new();
+        for other in others {
+            waits.extend(other.join().ok().context("a client failed")??);
+        }
+        ensure!(!waits.is_empty(), "the other clients sent nothing");
+        waits.sort_by(f64::total_cmp);
+        Ok((takes?, waits))
+    })
+}
+
+fn fill_window(repeats: bool, request: Request<'_>) -> anyhow::Result<f64> {
+    let (end, mut slowest) = (Instant::now() + WINDOW, Duration::ZERO);
+    loop {
+        let begun = Instant::now();
+        request()?;
+        slowest = slowest.max(begun.elapsed());
+        if !repeats || Instant::now() >= end {
+            wait_until(end);
+            return Ok(milliseconds(slowest));
+        }
+    }
+}
+
+/// Each wait counts from the moment when its request was due: a stall then delays as many requests as it would for real clients.
+fn keep_asking(
+    leader: SocketAddr,
+    request: (&str, &str, &str),
+    over: &AtomicBool,
+) -> anyhow::Result<Vec<f64>> {
+    let (mut due, mut waits, mut end) = (Instant::now(), Vec::new(), None);
+    while end.is_none_or(|end| due < end) {
+        wait_until(due);
+        if let Err(error) = ask(leader, request) {
+            println!("another client's request failed: {error:#}");
+        }
+        waits.push(milliseconds(due.elapsed()));
+        ensure!(
+            due.elapsed() < PATIENCE,
+            "the store does not keep up with the other clients"
+        );
+        due += PACE;
+        end = end.or_else(|| over.load(Ordering::Relaxed).then(Instant::now));
+    }
+    Ok(waits)
+}
+
+fn wait_until(moment: Instant) {
+    while let Some(left) = moment.checked_duration_since(Instant::now()) {
+        std::thread::park_timeout(left);
+    }
+}
+
+fn ask(address: SocketAddr, (method, target, body): (&str, &str, &str)) -> anyhow::Result<Response> {
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let answer = request_within(address, method, target, &form, body.as_bytes(), PATIENCE)?;
+    ensure!(answer.status < 300, "{method} {target}: {}", answer.text());
+    Ok(answer)
+}
+
+/// Raft's term, which each election raises.
+fn term(address: SocketAddr) -> anyhow::Result<u64> {
+    let answer = ask(address, OTHERS[0])?;
+    Ok(answer.header("x-raft-term").context("no term")?.parse()?)
+}
+
+fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
