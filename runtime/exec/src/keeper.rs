@@ -148,14 +148,19 @@ fn many_files() -> (u64, u64) {
 impl Keeper {
     fn serve(mut self) -> Result<(), Errno> {
         let mut greeted = false;
+        // A look goes through all containers, so it does not follow each event.
+        let mut next_look = Instant::now();
         loop {
-            let timeout = self.timed.then_some(TICK);
+            let timeout = self
+                .timed
+                .then(|| next_look.saturating_duration_since(Instant::now()));
             for (source, flags) in self.poller.wait(timeout)? {
                 greeted |= matches!(source, Source::Daemon);
                 self.handle(source, flags);
             }
-            if self.timed {
+            if self.timed && Instant::now() >= next_look {
                 self.look_at_deadlines();
+                next_look = Instant::now() + TICK;
             }
             if self.is_done(greeted) {
                 return Ok(());
@@ -209,6 +214,8 @@ impl Keeper {
             .containers
             .values_mut()
             .filter_map(|container| container.log.as_mut())
+            // Only these are written to: after each clone the first write to a page of memory is a fault.
+            .filter(|log| log.lacks_lines())
         {
             lacking |= !log.settle(now);
         }
