@@ -15,13 +15,8 @@ mod tests;
 pub use restore::{Restore, RestoreError, Restored, restore};
 
 use berth_store::{CHUNK_BYTES, Chunks, Store};
-use bytes::Bytes;
-use http_body::{Frame, SizeHint};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 /// Backups that are read at the same time; one more is refused with 503. Each keeps alive what the state was at its
 /// beginning, so that many of them, read slowly, could take much memory.
@@ -127,7 +122,7 @@ impl BackupBody {
     }
 
     /// The next piece; none behind the end.
-    fn piece(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn piece(&mut self) -> Option<Vec<u8>> {
         if self.ended {
             return None;
         }
@@ -152,27 +147,6 @@ impl BackupBody {
         }
         self.hash.update(&out);
         Some(out)
-    }
-}
-
-impl http_body::Body for BackupBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let piece = self.get_mut().piece();
-        Poll::Ready(piece.map(|piece| Ok(Frame::data(piece.into()))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.ended
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::default()
     }
 }
 

@@ -13,36 +13,45 @@ use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::{HeaderValue, Method, header};
-use http_body::{Frame, SizeHint};
-use std::convert::Infallible;
+use http_body::Frame;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
-/// A backup that holds its place among those that are read.
+/// A backup that holds its place among those that are read. Its pieces are made beside the thread that serves all clients, one
+/// ahead of the reader: a fast reader would keep that thread for the whole backup.
 struct LimitedBody {
-    body: BackupBody,
+    /// None behind the end.
+    next: Option<NextPiece>,
     _permit: OwnedSemaphorePermit,
+}
+
+type NextPiece = JoinHandle<Option<(Vec<u8>, BackupBody)>>;
+
+fn next_piece(mut body: BackupBody) -> NextPiece {
+    spawn_blocking(move || Some((body.piece()?, body)))
 }
 
 impl http_body::Body for LimitedBody {
     type Data = Bytes;
-    type Error = Infallible;
+    /// Only a runtime that ends gives up a piece; the reader sees a broken answer then.
+    type Error = JoinError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+    ) -> Poll<Option<Result<Frame<Bytes>, JoinError>>> {
+        let Some(next) = &mut self.next else {
+            return Poll::Ready(None);
+        };
+        let made = ready!(Pin::new(next).poll(context));
+        self.next = None;
+        Poll::Ready(made?.map(|(piece, body)| {
+            self.next = Some(next_piece(body));
+            Ok(Frame::data(piece.into()))
+        }))
     }
 }
 
@@ -90,7 +99,7 @@ pub(crate) async fn backup(
         "a backup is taken"
     );
     let body = Body::new(LimitedBody {
-        body: BackupBody::new(head, &snapshot.store),
+        next: Some(next_piece(BackupBody::new(head, &snapshot.store))),
         _permit: permit,
     });
     let kind = HeaderValue::from_static("application/octet-stream");
