@@ -18,6 +18,7 @@ mod etcd_flags;
 mod etcd_name;
 mod etcdctl;
 mod etcdctl_auth;
+mod import_batches;
 mod keys;
 mod lock;
 mod lookup;

@@ -1,6 +1,7 @@
 //! `berth export` and `berth import --keys`: keys as JSON lines, from and to any server of the v2 API. Neither holds
 //! more in memory than one directory's listing or a few lines. Other JSON is read whole.
 
+mod batch;
 mod documents;
 
 use std::collections::HashSet;
@@ -20,13 +21,17 @@ use crate::args::{ExportArgs, ImportWords};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::note;
+use batch::Batch;
 use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 
 /// Longest line that is read. The rest of a longer one is skipped, and the line is reported as bad.
 const LONGEST_LINE: u64 = 16 * 1024 * 1024;
 
-/// Keys that are being written at the same time. At the bound the next line waits for one of them.
+/// Requests that are under way at the same time. At the bound the next line waits for one of them.
 const MOST_WRITES: usize = 32;
+
+/// So many keys of an import are written one by one as their lines come; further ones are gathered in batches.
+const SINGLE_KEYS: usize = 1000;
 
 /// Bad lines that are named one by one; the sum at the end counts all of them.
 const MOST_NAMED: usize = 1000;
@@ -245,6 +250,8 @@ pub(crate) async fn import(session: &Session, args: ImportWords) -> Outcome {
         skip_existing: args.skip_existing,
         bar: bar(),
         writes: JoinSet::new(),
+        batch: Batch::default(),
+        singles_left: SINGLE_KEYS,
         busy: HashSet::new(),
         summary: ImportSummary::default(),
     };
@@ -294,8 +301,11 @@ struct Import<'a> {
     session: &'a Session,
     skip_existing: bool,
     bar: ProgressBar,
-    writes: JoinSet<(u64, String, LineResult)>,
-    /// The keys of `writes`: two lines of one key keep their order.
+    writes: JoinSet<Vec<(u64, String, LineResult)>>,
+    /// Lines that are not sent yet.
+    batch: Batch,
+    singles_left: usize,
+    /// The keys of `writes` and `batch`: two lines of one key keep their order.
     busy: HashSet<String>,
     summary: ImportSummary,
 }
@@ -320,7 +330,7 @@ impl Import<'_> {
                 Err(why) => self.bad(number, &why),
             }
         }
-        self.drain(0).await
+        self.finish().await
     }
 
     /// Reads a text whose lines are no keys. One that cannot be read to its end changes nothing.
@@ -341,7 +351,7 @@ impl Import<'_> {
                 Err(why) => self.bad(NO_LINE, &why),
             }
         }
-        self.drain(0).await
+        self.finish().await
     }
 
     fn bad(&mut self, number: u64, why: &str) {
@@ -359,7 +369,7 @@ impl Import<'_> {
     async fn put(&mut self, number: u64, line: Line) -> Result<(), Failure> {
         if line.dir {
             // The lines below it must find it there, with its TTL.
-            self.drain(0).await?;
+            self.finish().await?;
             let written = directory(self.session, &line, self.skip_existing).await;
             if matches!(written, LineResult::Yes) {
                 self.summary.directories += 1;
@@ -367,16 +377,32 @@ impl Import<'_> {
             return self.settle(number, &line.key, written);
         }
         if self.busy.contains(&line.key) {
-            self.drain(0).await?;
+            self.finish().await?;
         }
-        self.drain(MOST_WRITES - 1).await?;
         self.busy.insert(line.key.clone());
-        let (session, skip_existing) = (self.session.clone(), self.skip_existing);
-        self.writes.spawn(async move {
-            let written = file(&session, &line, skip_existing).await;
-            (number, line.key, written)
-        });
+        self.batch.push(number, line);
+        self.singles_left = self.singles_left.saturating_sub(1);
+        if self.singles_left > 0 || self.batch.is_full() {
+            self.send().await?;
+        }
         Ok(())
+    }
+
+    /// Begins to write the lines that were gathered.
+    async fn send(&mut self) -> Result<(), Failure> {
+        if !self.batch.is_empty() {
+            self.drain(MOST_WRITES - 1).await?;
+            let batch = std::mem::take(&mut self.batch);
+            self.writes
+                .spawn(batch.write(self.session.clone(), self.skip_existing));
+        }
+        Ok(())
+    }
+
+    /// Waits until all lines so far are written.
+    async fn finish(&mut self) -> Result<(), Failure> {
+        self.send().await?;
+        self.drain(0).await
     }
 
     /// Waits until no more than `left` writes are under way.
@@ -385,12 +411,13 @@ impl Import<'_> {
             let Some(ended) = self.writes.join_next().await else {
                 break;
             };
-            let (number, key, written) = ended?;
-            self.busy.remove(&key);
-            if matches!(written, LineResult::Yes) {
-                self.summary.keys += 1;
+            for (number, key, written) in ended? {
+                self.busy.remove(&key);
+                if matches!(written, LineResult::Yes) {
+                    self.summary.keys += 1;
+                }
+                self.settle(number, &key, written)?;
             }
-            self.settle(number, &key, written)?;
         }
         Ok(())
     }
