@@ -26,6 +26,7 @@ mod sessions;
 mod stats;
 mod template;
 mod tls;
+mod variables;
 
 use std::net::SocketAddr;
 
@@ -91,6 +92,7 @@ pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsF
 /// Begin with `berth demo`, or run `berth dev` and use curl, docker and, with ETCDCTL_API=2, etcdctl on it.
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 110)]
+#[command(mut_args = variables::of_flag, mut_subcommands = variables::of_command)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -108,7 +110,7 @@ pub(crate) struct Global {
         long,
         visible_alias = "endpoint",
         global = true,
-        env = "BERTH_ENDPOINTS",
+        env,
         value_name = "URL[,URL]",
         default_value = "http://127.0.0.1:2379",
         help_heading = "Connections"
@@ -121,7 +123,7 @@ pub(crate) struct Global {
     #[arg(
         long,
         global = true,
-        env = "BERTH_DNS_SERVER",
+        env,
         value_name = "IP:PORT",
         help_heading = "Connections"
     )]
@@ -131,7 +133,7 @@ pub(crate) struct Global {
         short = 'H',
         long,
         global = true,
-        env = "BERTH_HOST",
+        env,
         value_name = "URL",
         default_value = "unix:///run/berth/berth.sock",
         help_heading = "Connections"

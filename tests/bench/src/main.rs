@@ -20,6 +20,7 @@ mod growth;
 mod images;
 mod images_pull;
 mod load;
+mod million;
 mod plot;
 mod registered;
 mod sizes;
@@ -33,7 +34,7 @@ use anyhow::Context;
 use containers::Part;
 use figures::rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth|--plot FOLDER] (store, watches included, and containers without a word)";
+const USAGE: &str = "usage: berth-bench [store|watches|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (store, watches included, and containers without a word)";
 
 fn main() -> ExitCode {
     if let Some(folder) = std::env::var_os("BERTH_PEERS") {
@@ -48,7 +49,8 @@ fn main() -> ExitCode {
         ["cluster-run"] => cluster_run::run(),
         ["kills"] => cluster::kills(rounds(cluster::KILLS)),
         ["discovery"] => discovery::run(),
-        ["growth"] => sizes::run(),
+        ["growth"] => sizes::run(&sizes::PARTS),
+        ["growth", part] => sizes::run(&[part]),
         ["soak", minutes] => soak::run(minutes),
         ["--plot"] => growth::run(Path::new("docs/plots")),
         ["--plot", folder] => growth::run(Path::new(folder)),

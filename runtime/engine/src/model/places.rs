@@ -1,202 +1,162 @@
-//! Places for clients whose connections and datagrams are passed on to others. Each takes descriptors of this process, so its limit
-//! of open files says how many there are.
+//! Places of containers in networks: chosen for a start, added and taken away while they run.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_steps};
 
-use berth_plan::Protocol;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use crate::model::attachments::Attachment;
+use crate::model::container::{Address, Container, NetworkState, PublishedAt};
+use crate::model::network_failure::NetworkFailure;
+use crate::model::networks::Networks;
 
-/// So much of the limit of open files is the number of connections, which take two each, and that of clients of UDP. The last quarter
-/// is for everything else.
-const SHARE: usize = 4;
-
-/// Shortest time between two lines of the log about full places.
-const SILENCE: Duration = Duration::from_secs(60);
-
-/// A client has it until this is dropped.
-pub(crate) type Place = OwnedSemaphorePermit;
-
-/// Places of one kind, for the clients of a port. All ports have the same ones.
-#[derive(Debug, Clone)]
-pub struct Places {
-    all: Arc<All>,
-    /// How often a client of this port found none.
-    full: Arc<AtomicU64>,
-    /// Datagrams to this port that were dropped.
-    dropped: Arc<AtomicU64>,
-}
-
-#[derive(Debug)]
-struct All {
-    free: Arc<Semaphore>,
-    most: usize,
-    full: AtomicU64,
-    dropped: AtomicU64,
-    /// What becomes of clients that find none.
-    otherwise: &'static str,
-    told: Mutex<Option<Instant>>,
-}
-
-/// The places of a process.
-#[derive(Debug, Clone)]
-pub struct RelayPlaces {
-    /// For connections.
-    pub tcp: Places,
-    /// For clients that send datagrams.
-    pub udp: Places,
-}
-
-impl Places {
-    fn new(most: usize, otherwise: &'static str) -> Self {
-        let all = All {
-            free: Arc::new(Semaphore::new(most)),
-            most,
-            full: AtomicU64::new(0),
-            dropped: AtomicU64::new(0),
-            otherwise,
-            told: Mutex::new(None),
+impl Networks {
+    /// Reserves the addresses for a start, in the order of the interfaces: one that leads somewhere goes first. After a failure
+    /// none is reserved. `new_id` names each endpoint.
+    pub(crate) fn choose_places(
+        &mut self,
+        container: &Container,
+        new_id: impl Fn() -> String,
+    ) -> Result<Vec<Address>, NetworkFailure> {
+        let mut wanted = container.attachments.clone();
+        for attachment in &mut wanted {
+            if self.get(&attachment.network).is_none() {
+                attachment.network.clone_from(&self.find(&attachment.name)?.id);
+            }
+        }
+        let leads = |attachment: &Attachment| {
+            let network = self.get(&attachment.network);
+            network.is_some_and(|network| !network.internal)
         };
-        Self {
-            all: Arc::new(all),
-            full: Arc::default(),
-            dropped: Arc::default(),
+        wanted.sort_by_key(|attachment| !leads(attachment));
+        let routed = wanted.first().is_some_and(leads);
+        let mut places: Vec<Address> = Vec::new();
+        for (number, attachment) in wanted.iter().enumerate() {
+            match self.place(attachment, &container.id, format!("eth{number}"), new_id()) {
+                Ok(address) => places.push(address),
+                Err(failure) => {
+                    for address in &places {
+                        self.release(address);
+                    }
+                    return Err(failure);
+                }
+            }
         }
-    }
-
-    /// Others, of which there are no more than this.
-    #[must_use]
-    pub fn at_most(&self, most: usize) -> Self {
-        Self::new(most.min(self.all.most), self.all.otherwise)
-    }
-
-    /// The same ones, for another port.
-    #[must_use]
-    pub fn for_port(&self) -> Self {
-        Self {
-            all: Arc::clone(&self.all),
-            full: Arc::default(),
-            dropped: Arc::default(),
+        if let Some(endpoint) = places.first_mut().and_then(|address| address.endpoint.as_mut()) {
+            endpoint.routed = routed;
         }
-    }
-
-    /// A place if there is one. If not, that is counted, and the log tells of it now and then.
-    #[must_use]
-    pub fn take(&self) -> Option<Place> {
-        let place = Arc::clone(&self.all.free).try_acquire_owned().ok();
-        if place.is_none() {
-            self.full.fetch_add(1, Ordering::Relaxed);
-            self.all.note_full();
-        }
-        place
-    }
-
-    /// Waits for a place.
-    pub async fn wait(&self) -> Option<Place> {
-        match self.take() {
-            Some(place) => Some(place),
-            None => Arc::clone(&self.all.free).acquire_owned().await.ok(),
-        }
-    }
-
-    /// How often a client of this port found none.
-    #[must_use]
-    pub fn full(&self) -> u64 {
-        self.full.load(Ordering::Relaxed)
-    }
-
-    /// How often a client of any port found none.
-    #[must_use]
-    pub fn full_for_all(&self) -> u64 {
-        self.all.full.load(Ordering::Relaxed)
-    }
-
-    /// So many datagrams to this port were dropped.
-    pub fn note_dropped(&self, datagrams: u64) {
-        if datagrams > 0 {
-            self.dropped.fetch_add(datagrams, Ordering::Relaxed);
-            self.all.dropped.fetch_add(datagrams, Ordering::Relaxed);
-        }
-    }
-
-    /// Datagrams to this port that were dropped.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
-    }
-
-    /// Datagrams to any port that were dropped.
-    #[must_use]
-    pub fn dropped_for_all(&self) -> u64 {
-        self.all.dropped.load(Ordering::Relaxed)
-    }
-
-    /// How many are taken, by the clients of all ports.
-    #[must_use]
-    pub fn taken(&self) -> usize {
-        self.all.most - self.all.free.available_permits()
+        Ok(places)
     }
 }
 
-impl All {
-    fn note_full(&self) {
-        let times = self.full.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none_or(|told| told.elapsed() >= SILENCE) {
-            *told = Some(Instant::now());
-            tracing::warn!(
-                most = self.most,
-                times,
-                "as many clients are passed on as may be (limit of open files): {}",
-                self.otherwise
-            );
+impl Container {
+    /// What it wishes of a network that it is in.
+    pub(crate) fn attachment(&self, network: &str) -> Option<&Attachment> {
+        self.attachments
+            .iter()
+            .find(|attachment| attachment.network == network)
+    }
+
+    pub(crate) fn interfaces(&self) -> impl Iterator<Item = &str> {
+        let addresses = self.run.place.iter().flat_map(NetworkState::addresses);
+        addresses.filter_map(|address| Some(address.endpoint.as_ref()?.interface.as_str()))
+    }
+
+    /// One of its places leads everything that has no better route.
+    pub(crate) fn is_routed(&self) -> bool {
+        let mut endpoints = self.run.place.iter().flat_map(NetworkState::endpoints);
+        endpoints.any(|endpoint| endpoint.routed)
+    }
+
+    /// A running container has one more place; its end takes it back. The one that leads is the first.
+    pub(crate) fn add_place(&mut self, address: Address) {
+        if let (Some(plan), Some(endpoint)) = (&mut self.run.plan, &address.endpoint) {
+            plan.host.push(HostStep::Join {
+                endpoint: endpoint.clone(),
+            });
         }
+        if let Some(place) = &mut self.run.place {
+            let leads = address.endpoint.as_ref().is_some_and(|endpoint| endpoint.routed);
+            if place.endpoint.is_some() && !leads {
+                place.more.push(address);
+            } else if let Some(second) = place.endpoint.replace(address) {
+                place.more.insert(0, second);
+            }
+        }
+    }
+
+    /// A running container has a place less. If that was the first, the first of the others that leads somewhere takes its
+    /// place, and no port leads to the container until it is led there.
+    pub(crate) fn remove_place(&mut self, gone: &Address, leads: impl Fn(&str) -> bool) {
+        let pair = gone.endpoint.as_ref().map(|endpoint| &endpoint.host_interface);
+        let same = |endpoint: &Endpoint| pair == Some(&endpoint.host_interface);
+        let first = self.run.place.as_ref().and_then(|place| place.endpoint.as_ref());
+        let was_first = first.is_some_and(|first| first.endpoint_id == gone.endpoint_id);
+        if let Some(plan) = &mut self.run.plan {
+            plan.host.retain(|step| match step {
+                HostStep::Network { endpoint } | HostStep::Join { endpoint } => !same(endpoint),
+                HostStep::Publish { address, .. } => gone.all().all(|of_gone| *address != of_gone),
+                HostStep::ReservePort { .. } => !was_first,
+                HostStep::WriteFile { .. }
+                | HostStep::Relabel { .. }
+                | HostStep::MakeCgroup { .. }
+                | HostStep::InheritCpuset { .. }
+                | HostStep::WriteCgroup { .. }
+                | HostStep::DeviceRules { .. }
+                | HostStep::Users { .. }
+                | HostStep::LonelyNetwork
+                | HostStep::Services { .. }
+                | HostStep::Names => true,
+            });
+        }
+        let Some(place) = &mut self.run.place else { return };
+        if !was_first {
+            place
+                .more
+                .retain(|address| address.endpoint_id != gone.endpoint_id);
+            return;
+        }
+        place.endpoint = None;
+        place.ports.clear();
+        let next = place.more.iter().position(|address| leads(&address.network));
+        if !place.more.is_empty() {
+            let mut first = place.more.remove(next.unwrap_or(0));
+            if let Some(endpoint) = &mut first.endpoint {
+                endpoint.routed = next.is_some();
+            }
+            place.endpoint = Some(first);
+        }
+    }
+
+    /// Ports lead to the first place of a running container from now on; false when this is not its first place.
+    pub(crate) fn add_ports(&mut self, endpoint_id: &str, ports: &[PublishedAt]) -> bool {
+        let run = &mut self.run;
+        let (Some(plan), Some(place)) = (&mut run.plan, &mut run.place) else {
+            return false;
+        };
+        let first = place.endpoint.as_ref();
+        let Some(first) = first.filter(|first| first.endpoint_id == endpoint_id) else {
+            return false;
+        };
+        let Some(endpoint) = &first.endpoint else {
+            return false;
+        };
+        plan.host.extend(port_steps(&published(ports), endpoint));
+        place.ports = ports.to_vec();
+        true
     }
 }
 
-impl RelayPlaces {
-    /// Those of a process that may have so many open files.
-    #[must_use]
-    pub fn new(files: usize) -> Self {
-        // What is unlimited is more than anybody needs.
-        let most = (files / SHARE).clamp(1, Semaphore::MAX_PERMITS);
-        Self {
-            tcp: Places::new(most, "further connections wait until others end"),
-            udp: Places::new(
-                most,
-                "further ones take the places of those that were silent for longest, or their datagrams are dropped",
-            ),
-        }
-    }
-
-    /// Those for a port.
-    #[must_use]
-    pub fn of(&self, protocol: Protocol) -> Places {
-        match protocol {
-            Protocol::Tcp => self.tcp.for_port(),
-            Protocol::Udp => self.udp.for_port(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn ports_share_places_and_count_for_themselves() {
-        let places = RelayPlaces::new(8);
-        let (one, other) = (places.of(Protocol::Tcp), places.of(Protocol::Tcp));
-        let taken = [one.take(), other.take()];
-        assert!(taken.iter().all(Option::is_some) && one.taken() == 2);
-        assert!(one.take().is_none() && one.take().is_none() && other.take().is_none());
-        assert_eq!((one.full(), other.full(), places.tcp.full_for_all()), (2, 1, 3));
-        let waiting = tokio::spawn(async move { other.wait().await.is_some() });
-        drop(taken);
-        assert!(waiting.await.expect("a place"));
-        assert_eq!((places.udp.taken(), places.udp.full_for_all()), (0, 0));
-        assert!(places.tcp.at_most(1).take().is_some());
-        assert!(RelayPlaces::new(usize::MAX).udp.take().is_some());
-    }
+/// The ports as a plan has them.
+pub(crate) fn published(ports: &[PublishedAt]) -> Vec<PublishedPort> {
+    let one = |port: &PublishedAt| PublishedPort {
+        container_port: port.container_port,
+        protocol: if port.protocol == "udp" {
+            Protocol::Udp
+        } else {
+            Protocol::Tcp
+        },
+        host_ip: port.host_ip,
+        host_port: port.host_port,
+        last_port: 0,
+        more: port.more,
+    };
+    ports.iter().map(one).collect()
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_engine::relay_places;
+use berth_relay::RelayPlaces;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::daemon::ambassador::balance::{PortRule, Target};
-use crate::daemon::ambassador::route::Bounds;
-use berth_discovery::services::SharedServices;
+use crate::ambassador::balance::{PortRule, Target};
+use crate::ambassador::route::Bounds;
+use crate::services::SharedServices;
 
 /// Nothing here takes so long on a machine that works.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ impl World {
             target,
             String::new(),
             bounds,
-            relay_places().tcp,
+            RelayPlaces::of_process().tcp,
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let at = listener.local_addr().expect("an address");
