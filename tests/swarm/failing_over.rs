@@ -49,6 +49,24 @@ fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
     })
 }
 
+/// A group of three that moves, and four that do not.
+fn run_others(docker: &DockerCli) {
+    docker.ok(&["network", "create", "shop"]);
+    sleeper(docker, "front", "--restart unless-stopped --network shop").ok();
+    sleeper(
+        docker,
+        "side",
+        "-e reschedule:on-node-failure --network container:front",
+    )
+    .ok();
+    sleeper(docker, "back", "--restart on-failure").ok();
+    docker.ok(&["network", "connect", "--alias", "api", "shop", "back"]);
+    sleeper(docker, "db", "--restart always -v data:/data").ok();
+    sleeper(docker, "pinned", "--restart always -e reschedule:no").ok();
+    sleeper(docker, "job", "").ok();
+    sleeper(docker, "unwanted", "--restart always -v data:/data").ok();
+}
+
 /// classicswarm#2569: the image was private. swarmkit#2373: the volume was empty. moby/moby#30327: "running", while nothing ran.
 #[test]
 fn what_a_restart_policy_would_start_moves_and_the_rest_waits() {
@@ -70,20 +88,7 @@ fn what_a_restart_policy_would_start_moves_and_the_rest_waits() {
             .to_owned()
     };
     let port = chosen(&docker);
-    docker.ok(&["network", "create", "shop"]);
-    sleeper(&docker, "front", "--restart unless-stopped --network shop").ok();
-    sleeper(
-        &docker,
-        "side",
-        "-e reschedule:on-node-failure --network container:front",
-    )
-    .ok();
-    sleeper(&docker, "back", "--restart on-failure").ok();
-    docker.ok(&["network", "connect", "--alias", "api", "shop", "back"]);
-    sleeper(&docker, "db", "--restart always -v data:/data").ok();
-    sleeper(&docker, "pinned", "--restart always -e reschedule:no").ok();
-    sleeper(&docker, "job", "").ok();
-    sleeper(&docker, "unwanted", "--restart always -v data:/data").ok();
+    run_others(&docker);
     open_all(&hosts);
     expect_standby(&hosts, "web");
     expect_standby(&hosts, "back");
@@ -127,26 +132,31 @@ fn what_a_restart_policy_would_start_moves_and_the_rest_waits() {
         "no second volume of that name"
     );
 
-    // It comes back before it reaches the others: only what cannot have moved starts.
+    expect_return(&mut hosts, at);
+}
+
+/// The lost host comes back before it reaches the others: only what cannot have moved starts. `web` has moved to the host `at`.
+fn expect_return(hosts: &mut Hosts, at: u8) {
+    let docker = door(hosts, 1);
     hosts.begin(0, "host0");
     until("the containers that are bound", PATIENCE, || {
-        (running_on(&hosts, 0).len() >= 3).then_some(())
+        (running_on(hosts, 0).len() >= 3).then_some(())
     });
-    assert_eq!(running_on(&hosts, 0), ["db", "pinned", "unwanted"]);
+    assert_eq!(running_on(hosts, 0), ["db", "pinned", "unwanted"]);
     hosts.lan.heal();
     until("the end of what was replaced", PATIENCE, || {
         let names = hosts.docker(0)[0].ok(&["ps", "-a", "--format", "{{.Names}}"]);
         let networks = hosts.docker(0)[0].ok(&["network", "ls", "-q", "--filter", "type=custom"]);
         (names.lines().count() == 4 && networks.is_empty()).then_some(())
     });
-    assert_eq!(running_on(&hosts, 0), ["db", "pinned"]);
+    assert_eq!(running_on(hosts, 0), ["db", "pinned"]);
     assert!(
         docker
             .ok(&["ps", "-a", "--filter", "name=job", "--format", "{{.Status}}"])
             .starts_with("Exited")
     );
     assert_eq!(
-        (host_of(&docker, "web"), registered(&hosts, 1, "web").len()),
+        (host_of(&docker, "web"), registered(hosts, 1, "web").len()),
         (at, 2)
     );
 }

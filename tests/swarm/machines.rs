@@ -148,6 +148,50 @@ fn expect_failures(operator: &Operator<'_>, create: &str) {
     assert_eq!(operator.line("berth machine ls -q").ok(), "");
 }
 
+/// docker-machine's commands for the machine `box`, on which the container `db` runs.
+fn expect_commands(operator: &Operator<'_>) {
+    for (line, printed) in [
+        (
+            "eval $(berth machine env box); berth machine active; eval $(berth machine env -u); echo $DOCKER_HOST-",
+            "box\n-",
+        ),
+        (
+            "eval docker $(berth machine config box) ps -q --filter name=none",
+            "",
+        ),
+        (
+            "berth machine ls --filter label=storage=ssd -f '{{.Name}} {{.DriverName}} {{.State}} {{.URL}}'",
+            "box generic Running tcp://192.0.2.2:2376",
+        ),
+        (
+            "berth machine ip box; berth machine inspect -f '{{.Driver.SSHPort}}' box",
+            "192.0.2.2\n22",
+        ),
+        ("berth machine ssh box uname -n", "box"),
+        (
+            "echo x > file; berth machine scp -q file 'box:/run/open/a b+'; berth machine scp -q 'box:/run/open/a b+' back; cat back",
+            "x",
+        ),
+        // A colleague has no files, and the same key.
+        (
+            "export HOME=$PWD/other; eval $(berth machine env box); docker ps --format '{{.Names}}'",
+            "db",
+        ),
+        (
+            "berth machine regenerate-certs -f box; eval $(HOME=$PWD/other berth machine env box); docker ps 2>&- || echo void",
+            "void",
+        ),
+    ] {
+        assert_eq!(operator.line(line).ok(), printed, "{line}");
+    }
+    assert!(
+        operator
+            .line("berth machine stop box")
+            .stderr
+            .contains("generic driver does not support stop")
+    );
+}
+
 #[test]
 fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
     need_root();
@@ -194,46 +238,7 @@ fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
     let started =
         "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
     let before = operator.line(started).ok().to_owned();
-    for (line, printed) in [
-        (
-            "eval $(berth machine env box); berth machine active; eval $(berth machine env -u); echo $DOCKER_HOST-",
-            "box\n-",
-        ),
-        (
-            "eval docker $(berth machine config box) ps -q --filter name=none",
-            "",
-        ),
-        (
-            "berth machine ls --filter label=storage=ssd -f '{{.Name}} {{.DriverName}} {{.State}} {{.URL}}'",
-            "box generic Running tcp://192.0.2.2:2376",
-        ),
-        (
-            "berth machine ip box; berth machine inspect -f '{{.Driver.SSHPort}}' box",
-            "192.0.2.2\n22",
-        ),
-        ("berth machine ssh box uname -n", "box"),
-        (
-            "echo x > file; berth machine scp -q file 'box:/run/open/a b+'; berth machine scp -q 'box:/run/open/a b+' back; cat back",
-            "x",
-        ),
-        // A colleague has no files, and the same key.
-        (
-            "export HOME=$PWD/other; eval $(berth machine env box); docker ps --format '{{.Names}}'",
-            "db",
-        ),
-        (
-            "berth machine regenerate-certs -f box; eval $(HOME=$PWD/other berth machine env box); docker ps 2>&- || echo void",
-            "void",
-        ),
-    ] {
-        assert_eq!(operator.line(line).ok(), printed, "{line}");
-    }
-    assert!(
-        operator
-            .line("berth machine stop box")
-            .stderr
-            .contains("generic driver does not support stop")
-    );
+    expect_commands(&operator);
     operator.line("berth machine upgrade box").ok();
     assert_eq!(operator.line(started).ok(), before, "its containers run on");
     assert_eq!(

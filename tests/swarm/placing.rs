@@ -1,6 +1,6 @@
 //! A new container goes to the host that fits.
 
-use berth_harness::{Finished, Hosts, need_root, until};
+use berth_harness::{DockerCli, Finished, Hosts, need_root, until};
 
 use crate::{PATIENCE, berth, door, expect_why, host_of, listed, running_on, sleeper};
 
@@ -63,20 +63,22 @@ fn constraints_choose_the_host_and_refusals_say_why() {
         "",
         "its copy on host2 has gone too"
     );
+    expect_refusals(&hosts, &docker);
+    expect_labels(&hosts, &docker);
+}
+
+fn expect_refusals(hosts: &Hosts, docker: &DockerCli) {
     let reason = "no host fits: storage==tape: not host0, host1, host2";
-    expect_refusal(
-        &sleeper(&docker, "archive", "-e constraint:storage==tape"),
-        reason,
-    );
-    expect_why(&hosts, 2, "archive", &format!("archive was refused: {reason}"));
-    let too_large = sleeper(&docker, "large", "-e constraint:storage=ssd -m 100000g");
+    expect_refusal(&sleeper(docker, "archive", "-e constraint:storage==tape"), reason);
+    expect_why(hosts, 2, "archive", &format!("archive was refused: {reason}"));
+    let too_large = sleeper(docker, "large", "-e constraint:storage=ssd -m 100000g");
     expect_refusal(
         &too_large,
         "storage=ssd: not host0, host1; 100000 GiB free: not host2",
     );
-    expect_refusal(&sleeper(&docker, "odd", "-e constraint:ssd"), "write KEY==VALUE");
+    expect_refusal(&sleeper(docker, "odd", "-e constraint:ssd"), "write KEY==VALUE");
     expect_refusal(
-        &sleeper(&docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
+        &sleeper(docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
         "NONSENSE",
     );
     assert_eq!(
@@ -84,12 +86,15 @@ fn constraints_choose_the_host_and_refusals_say_why() {
         "base",
         "a refusal leaves nothing"
     );
-    sleeper(&docker, "soft", "-e constraint:storage==~tape").ok();
+}
+
+fn expect_labels(hosts: &Hosts, docker: &DockerCli) {
+    sleeper(docker, "soft", "-e constraint:storage==~tape").ok();
     hosts
         .berth(2, &["hosts", "label", "host0", "storage=tape", "zone=a"])
         .ok();
-    sleeper(&docker, "archive", "-e constraint:storage==t*").ok();
-    assert_eq!(host_of(&docker, "archive"), 0);
+    sleeper(docker, "archive", "-e constraint:storage==t*").ok();
+    assert_eq!(host_of(docker, "archive"), 0);
     hosts.berth(2, &["hosts", "label", "host0", "storage-"]).ok();
     assert!(hosts.berth(2, &["hosts"]).ok().contains("storage=disk,zone=a"));
     assert!(
@@ -108,7 +113,7 @@ fn constraints_choose_the_host_and_refusals_say_why() {
         "host1",
     ]);
     expect_refusal(
-        &sleeper(&docker, "paused", "-e constraint:zone==b"),
+        &sleeper(docker, "paused", "-e constraint:zone==b"),
         "neither drained nor paused: not host1",
     );
     let printed = docker.ok(&[

@@ -443,15 +443,10 @@ pub(crate) struct DevArgs {
     #[arg(long, env, value_name = "DIR", default_value = "/var/lib/berth")]
     pub(crate) data_dir: PathBuf,
     /// A label of this host, for the constraints of containers in a cluster; may be given several times
-    #[arg(long, env = "BERTH_LABEL", value_name = "NAME=VALUE", value_delimiter = ',')]
+    #[arg(long, env, value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
     /// Seconds that a host with a member of the store may be silent before this one, as a gateway, takes its place
-    #[arg(
-        long,
-        env = "BERTH_REPLACE_MEMBER_AFTER",
-        value_name = "SECONDS",
-        default_value_t = 600
-    )]
+    #[arg(long, env, value_name = "SECONDS", default_value_t = 600)]
     pub(crate) replace_member_after: u64,
     #[command(flatten)]
     pub(crate) store: StoreFlags,

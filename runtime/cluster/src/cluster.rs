@@ -312,6 +312,22 @@ impl Cluster {
             .unwrap_or_default()
     }
 
+    /// Starts the tasks that speak for this host in the store.
+    fn start_agents(&self, active: &Arc<Active>) -> JoinSet<()> {
+        let mut agents = JoinSet::new();
+        agents.spawn(hold_lease(
+            active.store.clone().with_limit(LONGEST_WRITE),
+            active.id.clone(),
+            active.lease.clone(),
+        ));
+        agents.spawn(listen_to_engine(Arc::clone(active)));
+        agents.spawn(tell_status(Arc::clone(active)));
+        agents.spawn(crate::copies::run(Arc::clone(active)));
+        agents.spawn(crate::schedule::run(Arc::clone(active)));
+        agents.spawn(upkeep::run(self.this.clone(), Arc::clone(active)));
+        agents
+    }
+
     /// Starts everything of a host that belongs to a cluster.
     async fn begin(&self, own: OwnHost, listener: TcpListener) -> Result<(), Refusal> {
         let ways = Arc::new(Ways::open(self.folder.clone())?);
@@ -356,24 +372,11 @@ impl Cluster {
         });
         let door = Arc::new(Door::new(Arc::clone(&active)));
         let socket = self.half.open_door().await?;
-        let (mut tasks, mut agents) = (JoinSet::new(), JoinSet::new());
-        tasks.spawn(follow(
-            store.clone().keeping_connections(),
-            active.id.clone(),
-            views,
-        ));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(follow(store.keeping_connections(), active.id.clone(), views));
         tasks.spawn(entrance.serve(listener));
         tasks.spawn(door.serve(socket));
-        agents.spawn(hold_lease(
-            store.with_limit(LONGEST_WRITE),
-            active.id.clone(),
-            active.lease.clone(),
-        ));
-        agents.spawn(listen_to_engine(Arc::clone(&active)));
-        agents.spawn(tell_status(Arc::clone(&active)));
-        agents.spawn(crate::copies::run(Arc::clone(&active)));
-        agents.spawn(crate::schedule::run(Arc::clone(&active)));
-        agents.spawn(upkeep::run(self.this.clone(), Arc::clone(&active)));
+        let agents = self.start_agents(&active);
         *self.running() = Some(Running {
             active,
             _tasks: tasks,

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Serves until it is dropped.
 #[derive(Debug)]
 pub struct Relay {
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 /// What the connections share.
@@ -57,7 +57,12 @@ impl Relay {
                 listener.map_err(|error| Refusal::failed(&format!("listening on {address}"), &error))?;
             tasks.spawn(accept(listener, Arc::clone(&way)));
         }
-        Ok(Self { _tasks: tasks })
+        Ok(Self { tasks })
+    }
+
+    /// Returns when the addresses are free. A relay that is only dropped gives them up a moment later.
+    pub(crate) async fn stop(mut self) {
+        self.tasks.shutdown().await;
     }
 }
 

@@ -25,12 +25,12 @@ const PROGRAMS_AT_ONCE: usize = 2;
 const LONG: &[&str] = &[
     "docker_api",
     "cluster",
+    "swarm",
     "etcd_api",
     "runtime",
     "faults",
     "clients",
     "cli",
-    "swarm",
     "discovery",
     "seeds",
     "model",

@@ -139,6 +139,7 @@ impl Cluster {
 
     /// This host belongs to no cluster, whatever was begun.
     async fn fall_back(&self, keeps: bool) {
+        self.stop_relay().await;
         *self.running() = None;
         for failed in [
             self.folder.remove(),

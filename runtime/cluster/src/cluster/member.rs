@@ -125,7 +125,7 @@ impl Cluster {
         }
         others.push(format!("{}={url}", own.name));
         let settings = self.member_settings(&own, Some(others.join(",")));
-        self.set_relay(None);
+        self.stop_relay().await;
         if let Err(refusal) = self.half.change(StoreRole::Member(settings)).await {
             self.half.change(StoreRole::Nothing).await?;
             self.start_relay(active).await?;
@@ -190,14 +190,18 @@ impl Cluster {
         let members = self.running().as_ref().map(|running| running.members.subscribe());
         if let Some(members) = members {
             let relay = Relay::start(&self.half.addresses(), Arc::clone(&active.ways), members).await?;
-            self.set_relay(Some(relay));
+            if let Some(running) = self.running().as_mut() {
+                running.relay = Some(relay);
+            }
         }
         Ok(())
     }
 
-    fn set_relay(&self, relay: Option<Relay>) {
-        if let Some(running) = self.running().as_mut() {
-            running.relay = relay;
+    /// Frees the addresses for clients, for a store of this host.
+    pub(super) async fn stop_relay(&self) {
+        let relay = self.running().as_mut().and_then(|running| running.relay.take());
+        if let Some(relay) = relay {
+            relay.stop().await;
         }
     }
 
