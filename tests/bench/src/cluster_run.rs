@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Hosts, request, request_unix_within};
+use berth_harness::{Berth, Hosts, request, request_unix_within, until};
 use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit};
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::{Transaction, Write};
@@ -200,7 +200,10 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
     let processes = [leader, count - 1].map(|at| hosts.process(at).id());
     let before = processes.map(cpu_seconds);
     let seconds = wished("BERTH_BENCH_SECONDS").unwrap_or(IDLE);
-    std::thread::sleep(Duration::from_secs(seconds));
+    let (begun, span) = (Instant::now(), Duration::from_secs(seconds));
+    until("the end of the idle time", span + PATIENCE, || {
+        (begun.elapsed() >= span).then_some(())
+    });
     let share = |at: usize| {
         format!(
             "{:.1} %",
