@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{DockerCli, Hosts, need_root, rounds, run, until};
 
-use crate::{PATIENCE, berth, door, expect_voters, expect_why, host_of, registered, running_on, sleeper};
+use crate::{
+    PATIENCE, berth, door, expect_listed, expect_voters, expect_why, host_of, registered, running_on, sleeper,
+};
 
 /// Three hosts, of which `first` gets what is placed before [`open_all`].
 fn cluster(first: u8) -> Hosts {
@@ -114,15 +116,13 @@ fn what_a_restart_policy_would_start_moves_and_the_rest_waits() {
     assert_eq!(group, [group[0]; 3]);
     docker.ok(&["exec", "side", "ping", "-c", "1", "api"]);
     expect_why(&hosts, 1, "db", "it waits for host host0: volume data");
-    let rows = docker.ok(&["ps", "--format", "{{.Names}} {{.Status}}"]);
-    for words in [
+    let words = [
         "; waits for host host0: volume data)",
         ": reschedule:no)",
         ": no restart policy)",
         "web Up ",
-    ] {
-        assert!(rows.contains(words), "{words:?} in {rows}");
-    }
+    ];
+    let rows = expect_listed(&docker, &["--format", "{{.Names}} {{.Status}}"], &words);
     assert_eq!(rows.lines().count(), 8, "each once: {rows}");
     assert!(docker.run(&["rm", "unwanted"]).stderr.contains("rm -f"));
     docker.ok(&["rm", "-f", "unwanted"]);
@@ -150,10 +150,10 @@ fn expect_return(hosts: &mut Hosts, at: u8) {
         (names.lines().count() == 4 && networks.is_empty()).then_some(())
     });
     assert_eq!(running_on(hosts, 0), ["db", "pinned"]);
-    assert!(
-        docker
-            .ok(&["ps", "-a", "--filter", "name=job", "--format", "{{.Status}}"])
-            .starts_with("Exited")
+    expect_listed(
+        &docker,
+        &["-a", "--format", "{{.Names}} {{.Status}}"],
+        &["job Exited"],
     );
     assert_eq!(
         (host_of(&docker, "web"), registered(hosts, 1, "web").len()),

@@ -32,7 +32,7 @@ fn a_silent_host_is_named_and_a_lost_one_comes_back() {
     expect_voters(&hosts, 3);
     until("the containers of all hosts", PATIENCE, || {
         let rows = listed(&hosts, 0);
-        rows.iter().all(|row| row["containers"] == 1).then_some(())
+        rows.iter().all(|row| row["running"] == 1).then_some(())
     });
     hosts.process(2).signal(Signal::SIGSTOP);
     let (time, rows) = took(|| all(&hosts, 0));

@@ -99,6 +99,14 @@ fn running_on(hosts: &Hosts, at: u8) -> Vec<String> {
     names
 }
 
+/// What `docker ps` prints once these words are in it: a busy host may miss the second that it has for a list.
+fn expect_listed(docker: &DockerCli, flags: &[&str], words: &[&str]) -> String {
+    until(&format!("{words:?} in docker ps"), PATIENCE, || {
+        let rows = docker.ok(&[&["ps"], flags].concat());
+        words.iter().all(|word| rows.contains(word)).then_some(rows)
+    })
+}
+
 /// Waits until `berth why` says something of a container.
 fn expect_why(hosts: &Hosts, at: u8, name: &str, words: &str) {
     until(&format!("{words:?} of {name}"), PATIENCE, || {

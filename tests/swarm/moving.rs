@@ -45,7 +45,7 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
     );
 
     hosts.berth(0, &["drain", "--undo", "host1"]).ok();
-    let planned = hosts.berth(1, &["rebalance", "--dry-run"]).ok().to_owned();
+    let planned = hosts.berth(0, &["rebalance", "--dry-run"]).ok().to_owned();
     assert!(
         planned
             .lines()
@@ -56,12 +56,12 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
         "{planned}"
     );
     assert_eq!(running_on(&hosts, 1), [""; 0], "nothing moves by itself");
-    hosts.berth(1, &["rebalance"]).ok();
+    hosts.berth(0, &["rebalance"]).ok();
     assert_eq!(host_of(&docker, "web"), 1);
     until("web's address", PATIENCE, || {
         (registered(&hosts, 0, "web") == ["192.0.2.2:8080"]).then_some(())
     });
-    assert!(hosts.berth(1, &["rebalance"]).stderr.contains("no move"));
+    assert!(hosts.berth(0, &["rebalance"]).stderr.contains("no move"));
 
     // A host that leaves keeps its containers, and the others do not start them a second time.
     hosts.berth(1, &["leave"]).ok();

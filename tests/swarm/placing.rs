@@ -2,7 +2,7 @@
 
 use berth_harness::{DockerCli, Finished, Hosts, need_root, until};
 
-use crate::{PATIENCE, berth, door, expect_why, host_of, listed, running_on, sleeper};
+use crate::{PATIENCE, berth, door, expect_listed, expect_why, host_of, listed, running_on, sleeper};
 
 fn expect_refusal(refused: &Finished, words: &str) {
     assert!(
@@ -35,10 +35,10 @@ fn constraints_choose_the_host_and_refusals_say_why() {
             "mysql",
         ]);
         assert_eq!(running_on(&hosts, 2), ["db"]);
-        let row = docker.ok(&["ps", "--format", "{{.Image}} {{.Status}} {{.Ports}}"]);
-        assert!(
-            row.starts_with("mysql Up ") && row.contains(" on host2 192.0.2.3:"),
-            "{row}"
+        expect_listed(
+            &docker,
+            &["--format", "{{.Image}} {{.Status}} {{.Ports}}"],
+            &["mysql Up ", " on host2 192.0.2.3:"],
         );
         assert_eq!(docker.ok(&["inspect", "-f", "{{.Id}}", "db"]), id);
         assert!(!docker.ok(&["exec", "db", "env"]).contains("constraint"));
@@ -81,11 +81,9 @@ fn expect_refusals(hosts: &Hosts, docker: &DockerCli) {
         &sleeper(docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
         "NONSENSE",
     );
-    assert_eq!(
-        docker.ok(&["ps", "-a", "--format", "{{.Names}}"]),
-        "base",
-        "a refusal leaves nothing"
-    );
+    until("a list without what was refused", PATIENCE, || {
+        (docker.ok(&["ps", "-a", "--format", "{{.Names}}"]) == "base").then_some(())
+    });
 }
 
 fn expect_labels(hosts: &Hosts, docker: &DockerCli) {

@@ -16,7 +16,7 @@ use crate::terminal::{confirms, note, print, print_line};
 /// How often the commands ask how far the moves are.
 const LOOK: Duration = Duration::from_millis(100);
 /// Looks until a host has told which containers it still has.
-const LAST_LOOKS: usize = 10;
+const LAST_LOOKS: usize = 30;
 
 pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
     let engine = client(global)?;

@@ -26,11 +26,11 @@ use crate::cluster::Active;
 use crate::engines::OWN_ANSWER;
 use crate::exchange::Answer;
 use crate::refusal::Refusal;
-use crate::schedule::Fate;
 use crate::ways::{Duplex, LONGEST_WAY};
 use head::Head;
 
 mod create;
+mod ending;
 mod events;
 mod find;
 mod head;
@@ -157,6 +157,7 @@ impl Door {
             ("POST", [kind, "prune"]) if *kind != "build" => self.prune(head),
             ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
+            ("POST", ["containers", reference, "stop"]) => self.stop(head, reference).await,
             ("DELETE", ["containers", reference]) => self.remove(head, reference).await,
             (_, ["containers", reference, ..]) => {
                 let (host, id) = self.find_container(reference).await?;
@@ -193,37 +194,6 @@ impl Door {
 
     fn hosts(&self) -> Vec<Arc<HostDocument>> {
         self.host.view.borrow().hosts.values().cloned().collect()
-    }
-
-    /// A container of a silent host is removed from the cluster by force; that host removes its copy when it is back.
-    async fn remove(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Plan, Refusal> {
-        let (host, id) = self.find_container(reference).await?;
-        let view = Arc::clone(&self.host.view.borrow());
-        let Some(container) = view
-            .containers
-            .get(&id)
-            .filter(|_| host != self.host.id && !view.is_ready(&host))
-        else {
-            return Ok(Plan::Of(host, head.with_segment(1, &id)));
-        };
-        if !head.flag("force") {
-            let host = view.host_name(&host);
-            return Err(Refusal::unavailable(format!(
-                "{host} does not answer, and the container may still run there: remove it by force (rm -f), and {host} stops it \
-                 when it is back"
-            )));
-        }
-        match self
-            .host
-            .write_for_client(&berth_scheduler::retire(&id, container))
-            .await
-        {
-            Fate::Seen => Ok(Plan::Answer(StatusCode::NO_CONTENT, serde_json::Value::Null)),
-            Fate::Refused => Err(Refusal::unavailable(
-                "the container has moved meanwhile: try again",
-            )),
-            Fate::Unknown => Err(Refusal::unavailable("the cluster's store does not answer")),
-        }
     }
 
     /// Asks all engines at once, for a list. A host that is silent costs a second.
@@ -321,7 +291,7 @@ async fn gone(client: UnixStream) {
 
 /// Answers here, as Docker's API does.
 async fn answer(client: &mut UnixStream, status: StatusCode, document: &impl Serialize) -> io::Result<()> {
-    let body = if status == StatusCode::NO_CONTENT {
+    let body = if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
         Vec::new()
     } else {
         serde_json::to_vec(document)?

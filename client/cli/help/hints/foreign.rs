@@ -11,7 +11,7 @@ enum Answer {
     Never(&'static str),
 }
 
-const COMMANDS: [(&str, Answer); 70] = [
+const COMMANDS: [(&str, Answer); 69] = [
     // etcdctl
     ("put", Instead("set KEY VALUE")),
     ("del", Instead("rm KEY")),
@@ -53,10 +53,6 @@ const COMMANDS: [(&str, Answer); 70] = [
     ("dockerd", Instead("engine")),
     ("swarm", Instead("up")),
     ("node", Instead("hosts")),
-    (
-        "machine",
-        Never("install berth on a host, and type there what berth up prints here"),
-    ),
     ("plugin", Never("there are no plugins")),
     ("manifest", Never("images are for the processor of this machine")),
     ("trust", Never("images are not signed here")),

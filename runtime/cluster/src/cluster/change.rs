@@ -90,11 +90,11 @@ impl Cluster {
         self.half.advertise(self.advertised()).await
     }
 
-    /// Waits until this host sees itself among the hosts: who asks it next finds it there.
+    /// Waits until this host sees itself among the hosts, with its lease: the next container may be placed here.
     async fn is_seen(&self, own: &OwnHost) -> bool {
         let Some(active) = self.active() else { return false };
         let mut view = active.view.clone();
-        let seen = view.wait_for(|view| view.hosts.contains_key(&own.id));
+        let seen = view.wait_for(|view| view.is_ready(&own.id));
         let seen = tokio::time::timeout(STORE_START, seen).await;
         seen.is_ok_and(|seen| seen.is_ok())
     }

@@ -180,9 +180,8 @@ impl Door {
     async fn all_of(
         self: &Arc<Self>,
         head: &Head,
-        by: &str,
         list: impl Fn(&Answer) -> Vec<Value>,
-    ) -> Result<Vec<Value>, Plan> {
+    ) -> Result<Vec<Vec<Value>>, Plan> {
         let answers = self.ask_all(&head.target).await;
         if let Some(refusal) = refused(&answers) {
             return Err(refusal);
@@ -190,20 +189,21 @@ impl Door {
         let lists = answers
             .iter()
             .filter_map(|(_, answer)| answer.as_ref().ok().map(&list));
-        Ok(merge::once(lists.collect(), by))
+        Ok(lists.collect())
     }
 
     pub(super) async fn images(self: &Arc<Self>, head: &Head) -> Result<Plan, Refusal> {
-        match self.all_of(head, "Id", rows).await {
-            Ok(images) => Plan::json(&images),
+        match self.all_of(head, rows).await {
+            Ok(images) => Plan::json(&merge::images(images)),
             Err(refusal) => Ok(refusal),
         }
     }
 
     /// Each host has the same three networks of its own: those of the host that was asked stand for all.
     pub(super) async fn networks(self: &Arc<Self>, head: &Head) -> Result<Plan, Refusal> {
-        match self.all_of(head, "Id", rows).await {
-            Ok(mut networks) => {
+        match self.all_of(head, rows).await {
+            Ok(networks) => {
+                let mut networks = merge::once(networks, "Id");
                 let mut seen = Vec::new();
                 networks.retain(|network| {
                     let name = network["Name"].as_str().unwrap_or_default().to_owned();
@@ -223,8 +223,10 @@ impl Door {
             let mut document: Value = answer.document().unwrap_or_default();
             document["Volumes"].take().as_array().cloned().unwrap_or_default()
         };
-        match self.all_of(head, "Mountpoint", list).await {
-            Ok(volumes) => Plan::json(&json!({ "Volumes": volumes, "Warnings": null })),
+        match self.all_of(head, list).await {
+            Ok(volumes) => {
+                Plan::json(&json!({ "Volumes": merge::once(volumes, "Mountpoint"), "Warnings": null }))
+            }
             Err(refusal) => Ok(refusal),
         }
     }

@@ -130,6 +130,33 @@ pub(super) fn once(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
         .collect()
 }
 
+/// Images of all hosts, each once and with all its names: a host that only keeps one ready has none for it.
+pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
+    let mut names: BTreeMap<(String, &str), Vec<Value>> = BTreeMap::new();
+    for image in lists.iter().flatten() {
+        for kind in ["RepoTags", "RepoDigests"] {
+            let known = names.entry((image["Id"].to_string(), kind)).or_default();
+            for name in image[kind].as_array().into_iter().flatten() {
+                if !known.contains(name) && !name.as_str().is_some_and(|name| name.starts_with("<none>")) {
+                    known.push(name.clone());
+                }
+            }
+        }
+    }
+    let mut all = once(lists, "Id");
+    for image in &mut all {
+        for kind in ["RepoTags", "RepoDigests"] {
+            if let Some(known) = names
+                .remove(&(image["Id"].to_string(), kind))
+                .filter(|known| !known.is_empty())
+            {
+                image[kind] = Value::Array(known);
+            }
+        }
+    }
+    all
+}
+
 /// One document of several of one form: numbers are added, and lists follow each other.
 pub(super) fn sum(documents: Vec<Value>) -> Value {
     let add = |sum: Value, next: Value| match (sum, next) {
@@ -301,6 +328,13 @@ mod tests {
         row["State"] = json!("exited");
         assert!(!fits(&row, false, &filters("{}")) && fits(&row, true, &filters("{}")));
         assert!(fits(&row, false, &filters(r#"{"status":["exited"]}"#)));
+    }
+
+    #[test]
+    fn an_image_has_the_names_that_any_host_has_for_it() {
+        let image = |names: &[&str]| vec![json!({ "Id": "1", "RepoTags": names, "RepoDigests": [] })];
+        let lists = vec![image(&["<none>:<none>"]), image(&["a:1"]), image(&["a:1", "b:1"])];
+        assert_eq!(images(lists), image(&["a:1", "b:1"]));
     }
 
     #[test]
