@@ -26,6 +26,7 @@ mod sessions;
 mod stats;
 mod template;
 mod tls;
+mod v3;
 mod variables;
 
 use std::net::SocketAddr;

@@ -5,40 +5,31 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_harness::{Engine, Scratch, Store, busybox_rootfs, need_root, request, run};
 
 use crate::berth;
 use crate::etcdctl::REAL;
 
-/// The patience of etcdctl, after which it says nothing but that.
-const PATIENCE: Duration = Duration::from_secs(5);
-
 #[test]
-fn clients_of_the_v3_api_hear_at_once_that_it_is_not_there() {
+fn etcdctl_works_as_debian_installs_it() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    for words in [
-        &["put", "/a", "1"][..],
-        &["get", "/a"],
-        &["endpoint", "health"],
-        &["member", "list"],
+    for (words, wanted) in [
+        (&["put", "/a", "1"][..], "OK"),
+        (&["get", "/a"], "/a\n1"),
+        (&["endpoint", "health"], "is healthy"),
+        (&["member", "list"], "started, default"),
     ] {
-        let begun = Instant::now();
         let mut etcdctl = Command::new(REAL);
         etcdctl
             .args(["--endpoints", &store.url()])
             .args(words)
-            .env("ETCDCTL_API", "3");
-        let refused = run(&mut etcdctl, 4 * PATIENCE);
-        assert_ne!(refused.code, 0, "{words:?}");
-        assert!(
-            refused.stderr.contains("ETCDCTL_API=2"),
-            "{words:?}: {}",
-            refused.stderr
-        );
-        assert!(begun.elapsed() < PATIENCE, "{words:?} took {:?}", begun.elapsed());
+            .env_remove("ETCDCTL_API");
+        let done = run(&mut etcdctl, Duration::from_secs(20));
+        let said = format!("{}{}", done.stdout, done.stderr);
+        assert!(done.code == 0 && said.contains(wanted), "{words:?}: {said}");
     }
     let url = store.url();
     assert_eq!(berth().run(&["--endpoints", &url, "set", "/a", "2"]).ok(), "2");

@@ -31,6 +31,8 @@ mod restored;
 mod srv;
 mod strangers;
 mod upgrade;
+mod v3_members;
+mod v3_robustness;
 mod workload;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
-use berth_harness::{Cluster, Lan, Response, Scratch, need_root, run, until};
+use berth_harness::{Cluster, Lan, Response, Scratch, V3, need_root, run, until};
 use serde_json::{Value, json};
 
 use crate::recorder::{check, recorded};
@@ -128,7 +128,7 @@ fn members_are_upgraded_one_after_the_other_to_a_newer_version_of_the_protocol()
         let history = recorded(&cluster.clients(), 17, |_| {
             for at in 0..3 {
                 cluster.stop(at);
-                let door = Door::open(&lan, u8::try_from(at).unwrap(), (1, 3));
+                let door = Door::open(&lan, u8::try_from(at).unwrap(), (1, 4));
                 cluster.restart(at);
                 cluster.wait_all();
                 until("calls of newer members", LONGEST, || {
@@ -206,6 +206,37 @@ fn transactions_are_taken_once_the_last_member_is_upgraded() {
 }
 
 #[test]
+fn v3_is_served_once_the_last_member_is_upgraded() {
+    need_root();
+    let _turn = turn();
+    let scratch = Scratch::new();
+    let lan = Lan::new(&scratch, 3);
+    let doors: Vec<_> = (0..3).map(|at| Door::open(&lan, at, (1, 2))).collect();
+    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
+    lan.within(|| {
+        cluster.wait_all();
+        for at in 0..3 {
+            let refusal = V3::new(cluster.client(at)).put("k", "1").unwrap_err();
+            assert_eq!(refusal, "etcdserver: not capable");
+        }
+        for (at, door) in doors.iter().enumerate() {
+            cluster.stop(at);
+            door.highest.store(3, Ordering::Relaxed);
+            cluster.restart(at);
+            cluster.wait_all();
+        }
+        until("a put", LONGEST, || V3::new(cluster.client(0)).put("k", "1").ok());
+        // Who starts while another is away has not heard of that one, but its log proves that all know v3.
+        cluster.kill(2);
+        cluster.stop(0);
+        cluster.restart(0);
+        until("a put without a member", LONGEST, || {
+            V3::new(cluster.client(0)).put("k", "2").ok()
+        });
+    });
+}
+
+#[test]
 fn a_member_that_speaks_no_known_version_is_refused_with_the_reason_and_harms_nobody() {
     need_root();
     let _turn = turn();
@@ -216,7 +247,7 @@ fn a_member_that_speaks_no_known_version_is_refused_with_the_reason_and_harms_no
         cluster.wait_all();
         let old = 2;
         cluster.stop(old);
-        let door = Door::open(&lan, u8::try_from(old).unwrap(), (3, 9));
+        let door = Door::open(&lan, u8::try_from(old).unwrap(), (4, 9));
         cluster.restart(old);
         until("calls in another version", LONGEST, || {
             (door.passed.load(Ordering::Relaxed) >= 2).then_some(())

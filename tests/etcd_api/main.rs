@@ -11,6 +11,8 @@ mod stats;
 mod transaction;
 mod ttl;
 mod upgrade;
+mod v3;
+mod v3_differential;
 mod watch;
 mod wire;
 mod wire_bodies;

@@ -349,7 +349,7 @@ mod tests {
             (
                 "grpc-proxy start",
                 1,
-                "'etcd grpc-proxy' is not supported: it is of the v3 API; 'berth proxy', or --proxy on, is one for v2",
+                "'etcd grpc-proxy' is not supported: 'berth proxy', or --proxy on, passes gRPC on to the members",
             ),
             ("--config-file x", 1, "gone: no such file"),
             (
@@ -365,7 +365,7 @@ mod tests {
             (
                 "--enable-v2=false",
                 1,
-                "--enable-v2 \"false\" is not supported: it can be true; there is nothing but the v2 API",
+                "--enable-v2 \"false\" is not supported: it can be true; the v2 API is always served",
             ),
             (
                 "-peers a:7001",

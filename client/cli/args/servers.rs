@@ -11,6 +11,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::dns::{DnsFlags, StoreDnsFlags};
 use super::tls::{ApiTls, StoreTlsFlags, TlsFlags};
+use super::v3::V3Flags;
 
 /// Flags of a store.
 #[derive(Debug, Clone, Args)]
@@ -152,7 +153,7 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) max_connections_per_address: usize,
-    /// Open watches; another one is refused with 503
+    /// Open watches of v2; another one is refused with 503
     #[arg(
         long,
         env,
@@ -162,6 +163,8 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) max_watches: usize,
+    #[command(flatten)]
+    pub(crate) v3: V3Flags,
     /// Origins whose web pages may read answers, separated by commas; * for all
     #[arg(
         long,

@@ -137,7 +137,7 @@ fn version() -> String {
 
 fn help() -> String {
     let mut text = format!(
-        "usage: etcd [flags]\n\nA member, by berth {VERSION}, with the v2 API of etcd {ETCD_VERSION}. Each flag may \
+        "usage: etcd [flags]\n\nA member, by berth {VERSION}, with the APIs of etcd {ETCD_VERSION}. Each flag may \
          be given with one or two\ndashes, and as a variable: ETCD_DATA_DIR for --data-dir.\n\n"
     );
     for (name, help) in words::described() {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Response, header};
 use http_body::{Body, Frame};
@@ -84,6 +84,12 @@ impl Status {
         self.0.code == code as i32
     }
 
+    /// Its number.
+    #[must_use]
+    pub fn code(&self) -> i32 {
+        self.0.code
+    }
+
     /// In words.
     #[must_use]
     pub fn message(&self) -> &str {
@@ -139,15 +145,35 @@ impl From<RpcStatus> for Status {
     }
 }
 
+/// What stands in front of a message of this length.
+#[must_use]
+pub fn prefix(length: usize) -> [u8; PREFIX] {
+    let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
+    [0, a, b, c, d]
+}
+
+/// Adds a message with its length in front.
+pub fn append(message: &impl Message, out: &mut Vec<u8>) {
+    let length = message.encoded_len();
+    out.reserve(PREFIX + length);
+    out.extend_from_slice(&prefix(length));
+    // The buffer grows as it has to.
+    let _ = message.encode(out);
+}
+
 /// A message with its length in front.
 pub fn framed(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut bytes = BytesMut::with_capacity(PREFIX + length);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    // The buffer grows as it has to.
-    let _ = message.encode(&mut bytes);
-    bytes.freeze()
+    let mut bytes = Vec::new();
+    append(message, &mut bytes);
+    bytes.into()
+}
+
+/// Says in the trailers of an answer how it ended, or in the head of one without messages.
+pub fn write_end(end: Result<(), Status>, headers: &mut HeaderMap) {
+    match end {
+        Ok(()) => drop(headers.insert(STATUS, HeaderValue::from_static("0"))),
+        Err(status) => status.write(headers),
+    }
 }
 
 /// Reads messages from a body.
@@ -187,15 +213,38 @@ where
                     )
                 })?));
             }
-            let Some(frame) = self.body.frame().await else {
+            if !self.read().await? {
                 return Ok(None);
-            };
-            let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
-            match frame.into_data() {
-                Ok(data) => self.rest.extend_from_slice(&data),
-                Err(frame) => self.trailers = frame.into_trailers().ok(),
             }
         }
+    }
+
+    /// How long the next one is, before more of it is read; none at the end of the body.
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        while self.head().is_none() && self.read().await? {}
+        Ok(self.head().map(|(_, length)| length))
+    }
+
+    /// Reads more of the body; false at its end.
+    async fn read(&mut self) -> Result<bool, Status> {
+        let Some(frame) = self.body.frame().await else {
+            return Ok(false);
+        };
+        let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
+        match frame.into_data() {
+            Ok(data) => self.rest.extend_from_slice(&data),
+            Err(frame) => self.trailers = frame.into_trailers().ok(),
+        }
+        Ok(true)
+    }
+
+    /// Whether the next one is compressed, and its length.
+    fn head(&self) -> Option<(bool, usize)> {
+        let [compressed, length @ ..] = *self.rest.first_chunk::<PREFIX>()?;
+        Some((compressed != 0, u32::from_be_bytes(length) as usize))
     }
 
     /// What an answer ended with, once it has.
@@ -207,13 +256,10 @@ where
     }
 
     fn take(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((&compressed, length)) = self.rest.get(..PREFIX).and_then(<[u8]>::split_first) else {
+        let Some((is_compressed, length)) = self.head() else {
             return Ok(None);
         };
-        let length = length
-            .iter()
-            .fold(0, |length, byte| (length << 8) | usize::from(*byte));
-        if compressed != 0 {
+        if is_compressed {
             return Err(Status::new(
                 Code::Unimplemented,
                 "compressed messages are not supported",
@@ -252,8 +298,8 @@ fn answer(pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) ->
         let mut trailers = HeaderMap::new();
         match pieces.next().await {
             Some(Ok(piece)) => return Some((Ok(Frame::data(piece)), Some(pieces))),
-            Some(Err(status)) => status.write(&mut trailers),
-            None => drop(trailers.insert(STATUS, HeaderValue::from_static("0"))),
+            Some(Err(status)) => write_end(Err(status), &mut trailers),
+            None => write_end(Ok(()), &mut trailers),
         }
         Some((Ok(Frame::trailers(trailers)), None))
     });

@@ -4,5 +4,5 @@
 mod calls;
 mod errors;
 
-pub use calls::{Code, Messages, OutBody, Status, ended, framed, many, one};
+pub use calls::{Code, Messages, OutBody, Status, append, ended, framed, many, one, prefix, write_end};
 pub use errors::{Any, RpcStatus};

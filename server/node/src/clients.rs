@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   listener ──► connection ──► direct ─────► v2::keys      plain requests of keys, in a loop of our own
-//!                     ├───────► hyper ──────► routes ──► v2, pages
+//!                     ├───────► hyper ──────► routes ──► v2, v3 as JSON, pages
+//!                     ├───────► http2 ──────► v3::grpc
 //!                     └───────► live                        answers that stay open
 //! ```
 
@@ -10,9 +11,9 @@ mod connection;
 mod direct;
 #[cfg(test)]
 mod fuzz;
+mod http2;
 mod listener;
 mod live;
-mod v3;
 
 pub(crate) use listener::Serving;
 

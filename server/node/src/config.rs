@@ -52,6 +52,8 @@ pub struct NodeConfig {
     pub metrics_listen: Vec<(SocketAddr, bool)>,
     /// What clients may hold open.
     pub clients: ClientLimits,
+    /// How much of its history v3 keeps.
+    pub auto_compaction: AutoCompaction,
     /// Certificates, and what is served with them.
     pub tls: NodeTls,
     /// What `PUT /config/local/log` does; `None` refuses it.
@@ -107,6 +109,7 @@ impl NodeConfig {
             host_whitelist: Vec::new(),
             metrics_listen: Vec::new(),
             clients: ClientLimits::default(),
+            auto_compaction: AutoCompaction::Usual,
             tls: NodeTls::default(),
             set_log_level: None,
             more_figures: None,
@@ -124,6 +127,8 @@ pub struct ClientLimits {
     pub connections_per_address: usize,
     /// Watches; another one is refused with 503. Each costs a connection, and some hundred bytes beside.
     pub watches: usize,
+    /// Those of the v3 API.
+    pub v3: V3Limits,
 }
 
 impl Default for ClientLimits {
@@ -133,8 +138,54 @@ impl Default for ClientLimits {
             connections: 20_000,
             connections_per_address: 16_000,
             watches: 20_000,
+            v3: V3Limits::default(),
         }
     }
+}
+
+/// The limits of the v3 API. A member looks at them when it takes a request, so members may differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct V3Limits {
+    /// Bytes of keys, history and leases above which puts and grants are refused.
+    pub quota_bytes: u64,
+    /// Bytes of a write; at most [`V3Limits::MAX_REQUEST_BYTES`].
+    pub request_bytes: usize,
+    /// Operations in a transaction.
+    pub txn_ops: usize,
+    /// How often a quiet watch that asked for it is told the revision; not zero.
+    pub progress_interval: Duration,
+}
+
+impl V3Limits {
+    /// What fits into an entry of the log, beside the name of a user.
+    pub const MAX_REQUEST_BYTES: usize = berth_replica::MAX_ENTRY_BYTES - (1 << 10);
+}
+
+impl Default for V3Limits {
+    /// Those of etcd. The keyspace is in memory, so the quota is no more than a quarter of that.
+    fn default() -> V3Limits {
+        let system = rustix::system::sysinfo();
+        let memory = (system.totalram as u64).saturating_mul(system.mem_unit.into());
+        V3Limits {
+            quota_bytes: (memory / 4).min(2 << 30),
+            request_bytes: 3 << 19,
+            txn_ops: 128,
+            progress_interval: Duration::from_secs(600),
+        }
+    }
+}
+
+/// How much of its history v3 keeps when no client compacts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AutoCompaction {
+    /// An hour; five minutes when the history takes half of the quota, and less when there is no other room.
+    Usual,
+    /// So much time.
+    Periodic(Duration),
+    /// So many revisions.
+    Revisions(u64),
+    /// All of it.
+    Never,
 }
 
 /// A domain whose records name the members, and who is asked for them.

@@ -11,7 +11,7 @@ use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
     SnapshotMark, Status,
 };
-use berth_store::Store;
+use berth_store::{Keyspace, Store};
 use berth_wire::failure::chain;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -52,13 +52,17 @@ pub(crate) struct Effects {
     /// Writes without an answer; the replica bounds them.
     pub(crate) proposals: HashMap<RequestId, oneshot::Sender<Reply>>,
     /// Quorum reads without an answer; the replica bounds them.
-    pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<(), ReplyError>>>,
+    pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
     times: TimeObserver,
     /// What was published last.
     published: Position,
+    /// What the watches of v3 were given last.
+    fed: Arc<Keyspace>,
     /// Where a snapshot's thread reports.
     requests: SyncSender<Request>,
     snapshot: Option<JoinHandle<()>>,
+    /// Where a compacted history is freed.
+    runtime: tokio::runtime::Handle,
     inputs: Vec<Input>,
     pub(crate) peers: Peers,
     /// The membership is another than the one that `peers` follows.
@@ -79,10 +83,12 @@ impl Effects {
         shared: Arc<Shared>,
         requests: SyncSender<Request>,
         peers: Peers,
+        runtime: tokio::runtime::Handle,
     ) -> Effects {
         let published = shared.published.load();
         let times = published.times;
         let position = Position::new(published.view.index(), &published.status);
+        let fed = Arc::clone(published.view.v3());
         drop(published);
         Effects {
             disk,
@@ -94,8 +100,10 @@ impl Effects {
             reads: HashMap::new(),
             times: TimeObserver::new(times),
             published: position,
+            fed,
             requests,
             snapshot: None,
+            runtime,
             inputs: Vec::new(),
             peers,
             roster_changed: false,
@@ -126,6 +134,20 @@ impl Effects {
         }));
     }
 
+    /// Hands the watches of v3 what is published, with the changes that a compaction of the same batch took.
+    pub(crate) fn feed_watches(&mut self, effects: &[Effect], keyspace: &Arc<Keyspace>) {
+        if Arc::ptr_eq(&self.fed, keyspace) {
+            return;
+        }
+        for effect in effects {
+            if let Effect::Retired(before) = effect {
+                self.shared.v3.advance(before);
+            }
+        }
+        self.shared.v3.advance(keyspace);
+        self.fed = Arc::clone(keyspace);
+    }
+
     /// Follows the wall clock, and cluster time where that stands still.
     pub(crate) fn tick(&mut self, held_time: Option<u64>, now: Millis) {
         let times = &mut self.times.offsets;
@@ -153,7 +175,9 @@ impl Effects {
             match effect {
                 Effect::Persist(persist) => writes.push(persist),
                 Effect::Reply(reply) => self.answer_write(reply),
-                Effect::ReadReady { id } => self.answer_read(id, Ok(())),
+                Effect::ReadReady { id } => self.answer_read(id, Ok(0)),
+                Effect::LeaseReady { id, left_ms } => self.answer_read(id, Ok(left_ms)),
+                Effect::Retired(keyspace) => drop(self.runtime.spawn_blocking(move || drop(keyspace))),
                 Effect::ReadFailed { id, error } => self.answer_read(id, Err(error)),
                 Effect::WatchOpened {
                     watch,
@@ -282,7 +306,7 @@ impl Effects {
         persist.number
     }
 
-    fn answer_read(&mut self, id: RequestId, outcome: Result<(), ReplyError>) {
+    fn answer_read(&mut self, id: RequestId, outcome: Result<Millis, ReplyError>) {
         if let Some(answer) = self.reads.remove(&id) {
             drop(answer.send(outcome));
         }

@@ -28,6 +28,7 @@ use crate::peers::{Cluster, Peers, Timeouts};
 use crate::pending_writes::PendingWrites;
 use crate::requests::{Published, Request, Shared, StateSnapshot, stage, value_bytes};
 use crate::tls::Tls;
+use crate::v3_shared::Condition;
 use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
 use berth_store::Command;
 use std::path::PathBuf;
@@ -44,6 +45,9 @@ const BATCH_REQUESTS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 /// Turns in which a single member must have become the leader of itself and made its first entries.
 const BOOTSTRAP_TURNS: usize = 64;
+
+/// Election time-outs without a leader after which a member is taken to be cut off: an election ends within two.
+const LEADERLESS_ELECTIONS: u64 = 2;
 
 /// What the thread needs to begin.
 pub(crate) struct Setup {
@@ -174,9 +178,9 @@ impl EventLoop {
             time,
         );
         let cluster = Arc::new(cluster.with_tls(setup.tls).with_moves(setup.odd_voters.is_some()));
-        let mut peers = Peers::new(Arc::clone(&cluster), setup.runtime);
+        let mut peers = Peers::new(Arc::clone(&cluster), setup.runtime.clone());
         peers.follow(replica.roster());
-        let effects = Effects::new(disk, Arc::clone(&shared), sender.clone(), peers);
+        let effects = Effects::new(disk, Arc::clone(&shared), sender.clone(), peers, setup.runtime);
         let handle = Handle::new(sender, shared, cluster, clock, room.clone(), figures);
         let mut event_loop = EventLoop {
             replica,
@@ -249,6 +253,7 @@ impl EventLoop {
             self.gather(&mut batch);
             if self.stage() >= stage::ENDING_WATCHES {
                 self.effects.hub.end();
+                self.effects.shared.v3.set_condition(Condition::Ended);
                 // Their clients are told that the member ends.
                 drop(self.pending_writes.take());
             }
@@ -357,10 +362,15 @@ impl EventLoop {
                 self.effects.proposals.insert(id, answer);
                 Some(Input::Propose { id, command })
             }
-            Request::QuorumRead { answer } => {
+            Request::QuorumRead { question, answer } => {
                 let id = self.new_id();
                 self.effects.reads.insert(id, answer);
-                Some(Input::QuorumRead { id })
+                Some(
+                    question.map_or(Input::QuorumRead { id }, |question| Input::LeaseRead {
+                        id,
+                        question,
+                    }),
+                )
             }
             Request::Watch { request, answer } => self.effects.hub.open(request, answer),
             Request::Snapshot { answer } => {
@@ -390,6 +400,20 @@ impl EventLoop {
         }
     }
 
+    /// What open streams of v3 have to know.
+    fn condition(&self, now: Millis) -> Condition {
+        let cluster = self.effects.peers.cluster();
+        let is_long =
+            now.saturating_sub(cluster.led_since()) > LEADERLESS_ELECTIONS * cluster.timeouts.election_ms;
+        if self.stage() > stage::SERVING || !cluster.serves_clients() || self.effects.is_removed {
+            Condition::Ended
+        } else if self.replica.status().leader == 0 && is_long {
+            Condition::Leaderless
+        } else {
+            Condition::Serving
+        }
+    }
+
     fn new_id(&mut self) -> RequestId {
         self.next_id += 1;
         RequestId(self.next_id)
@@ -407,6 +431,7 @@ impl EventLoop {
             if !self.effects.peers.cluster().serves_clients() {
                 self.effects.hub.cut();
             }
+            self.effects.shared.v3.set_condition(self.condition(now));
             self.tend(now);
         }
         if self.led {
@@ -426,6 +451,7 @@ impl EventLoop {
         }
         let effects = self.replica.flush(now);
         self.effects.publish(&self.replica, now);
+        self.effects.feed_watches(&effects, self.replica.store().v3());
         self.written = self.effects.carry_out(effects);
         for input in self.effects.take_inputs() {
             self.replica.queue(input, now);

@@ -7,7 +7,7 @@ use crate::disk::{DiskFigures, FreeSpace, Identity};
 use crate::metrics::Metrics;
 use crate::peers::{Cluster, LogRoom};
 use crate::requests::{Published, Request, Shared, StateSnapshot, WatchRequest, WatchResponse};
-use berth_replica::{Reply, ReplyError};
+use berth_replica::{LeaseQuestion, Millis, Reply, ReplyError};
 use berth_store::{Command, Kind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -166,8 +166,20 @@ impl Handle {
         if self.shared.published.load().status.reads_alone() {
             return Ok(Ok(()));
         }
+        Ok(self.confirm(None).await?.map(drop))
+    }
+
+    /// The same, and the leader renews a lease of v3 or tells how many milliseconds it has left.
+    pub(crate) async fn lease_read(
+        &self,
+        question: LeaseQuestion,
+    ) -> Result<Result<Millis, ReplyError>, Refusal> {
+        self.confirm(Some(question)).await
+    }
+
+    async fn confirm(&self, question: Option<LeaseQuestion>) -> Result<Result<Millis, ReplyError>, Refusal> {
         let (answer, confirmed) = oneshot::channel();
-        self.send(Request::QuorumRead { answer })?;
+        self.send(Request::QuorumRead { question, answer })?;
         confirmed.await.map_err(|_| Refusal::Stopped)
     }
 

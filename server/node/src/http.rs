@@ -6,7 +6,13 @@ pub(crate) mod form;
 pub(crate) mod hosts;
 pub(crate) mod pace;
 pub(crate) mod path;
+mod replayed;
 pub(crate) mod socket;
+
+pub(crate) use replayed::Replayed;
+
+/// What a connection begins with that speaks HTTP/2.
+pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\n";
 
 /// The longest request target, in bytes; a longer one is 414. The longest key fits.
 pub(crate) const MAX_TARGET_BYTES: usize = 8 << 10;

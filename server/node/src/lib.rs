@@ -39,13 +39,15 @@ mod send_cost;
 mod tls;
 mod tls_setup;
 mod v2;
+mod v3;
+mod v3_shared;
 mod version;
 mod waiting;
 
 pub use backup::{BackupCheck, BackupError, BackupHead, Restore, RestoreError, Restored, restore};
 pub use config::{
-    ClientLimits, HostPage, HostPages, HostsSettings, InitialCluster, InitialMember, LogLevel, NodeConfig,
-    SetLogLevel, SrvDiscovery,
+    AutoCompaction, ClientLimits, HostPage, HostPages, HostsSettings, InitialCluster, InitialMember,
+    LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};

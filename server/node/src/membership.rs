@@ -13,6 +13,8 @@ pub(crate) enum MembershipChange {
     Remove { id: u64 },
     /// A member is reached elsewhere.
     Move { id: u64, peer_urls: Vec<String> },
+    /// A member that was held back gets its vote. Only members that know v3 know this.
+    Promote { id: u64 },
     /// Another member leads; none: the one that has most of the log.
     Lead { id: Option<u64> },
 }
@@ -93,6 +95,7 @@ impl MembershipChange {
                     ..known.unwrap_or_else(|| Member::bare(id))
                 })))
             }
+            MembershipChange::Promote { id } => Ok(Some(Change::Promote { id })),
             MembershipChange::Lead { .. } => Ok(None),
         }
     }
@@ -106,6 +109,7 @@ impl MembershipChange {
                 .members
                 .get(id)
                 .is_none_or(|member| member.peer_urls == *peer_urls),
+            MembershipChange::Promote { id } => !roster.learners.contains(id),
             MembershipChange::Lead { .. } => true,
         }
     }

@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Why a member is not healthy, as the metrics page names it.
-pub(crate) const REASONS: [&str; 6] = [
+pub(crate) const REASONS: [&str; 7] = [
     "no_leader",
     "no_quorum",
     "disk_full",
     "disk_hangs",
     "no_image",
     "other_cluster",
+    "no_space",
 ];
 
 #[derive(Debug, Default)]

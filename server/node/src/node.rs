@@ -13,6 +13,7 @@ use crate::peers::{self, PeerServing};
 use crate::requests::stage;
 use crate::tls_setup;
 use crate::v2::App;
+use crate::v3;
 use berth_replica::Input;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub struct Node {
     clients: Serving,
     figures: Option<Serving>,
     peers: Option<PeerServing>,
+    compactor: tokio::task::JoinHandle<()>,
     client_addrs: Vec<SocketAddr>,
     client_urls: Vec<String>,
     peer_addr: Option<SocketAddr>,
@@ -109,6 +111,7 @@ impl Node {
         }
         let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
         Ok(Node {
+            compactor: tokio::spawn(v3::compact_by_itself(handle.clone(), config.auto_compaction)),
             handle,
             ended: Some(ended),
             clients,
@@ -194,6 +197,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        self.compactor.abort();
         self.clients.cut();
         if let Some(figures) = &self.figures {
             figures.cut();

@@ -6,6 +6,7 @@ pub(crate) mod health;
 pub(crate) mod hosts;
 pub(crate) mod log_level;
 pub(crate) mod metrics;
+mod metrics_v3;
 mod process;
 pub(crate) mod ui;
 pub(crate) mod version;

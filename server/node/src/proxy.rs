@@ -2,6 +2,7 @@
 
 mod forward;
 mod members;
+mod tunnel;
 mod upstream;
 
 use crate::config::{InitialMember, SrvDiscovery};
@@ -229,6 +230,17 @@ async fn serve_on<S: AsyncRead + AsyncWrite + Send + Unpin>(
     gateway: &Arc<Gateway>,
     mut draining: watch::Receiver<bool>,
 ) {
+    let sniffed = tokio::select! {
+        sniffed = tokio::time::timeout(HEAD_TIME, tunnel::sniff(socket)) => sniffed.ok().flatten(),
+        _ = draining.wait_for(|draining| *draining) => None,
+    };
+    let Some((is_grpc, socket)) = sniffed else { return };
+    if is_grpc {
+        return tokio::select! {
+            () = Box::pin(gateway.tunnel(socket)) => {}
+            _ = draining.wait_for(|draining| *draining) => {}
+        };
+    }
     let service = service_fn(|request| {
         let gateway = Arc::clone(gateway);
         async move { Ok::<_, Infallible>(gateway.answer(request, client).await) }

@@ -6,10 +6,11 @@ use crate::keys_render;
 use crate::membership::{MembershipChange, Verdict};
 use crate::metrics::Metrics;
 use crate::send_cost::SendCost;
+use crate::v3_shared::V3Shared;
 use crate::waiting::{Backlog, EventShare, MAX_WAITING_BYTES};
 use arc_swap::ArcSwap;
-use berth_replica::{Reply, ReplyError, Status};
-use berth_store::{Command, Event, Key, Store, View, WatchId};
+use berth_replica::{LeaseQuestion, Millis, Reply, ReplyError, Status};
+use berth_store::{Command, Event, Key, Kind, Store, View, WatchId};
 use bytes::Bytes;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -23,9 +24,11 @@ pub(crate) enum Request {
         command: Command,
         answer: oneshot::Sender<Reply>,
     },
-    /// A linearizable read; the view published when the answer comes may serve it.
+    /// A linearizable read; the view published when the answer comes may serve it. With a question about a lease, the
+    /// answer is the time that it has left.
     QuorumRead {
-        answer: oneshot::Sender<Result<(), ReplyError>>,
+        question: Option<LeaseQuestion>,
+        answer: oneshot::Sender<Result<Millis, ReplyError>>,
     },
     /// A watch.
     Watch {
@@ -58,6 +61,9 @@ impl Request {
 
 /// The part of a write that can be large.
 pub(crate) fn value_bytes(command: &Command) -> usize {
+    if let Kind::V3(command) = &command.kind {
+        return command.write.bytes();
+    }
     command.kind.puts().map(|put| put.value.len()).sum()
 }
 
@@ -117,12 +123,14 @@ pub(crate) struct Shared {
     /// What waits for slow readers.
     pub(crate) waiting: Arc<Backlog>,
     pub(crate) send_cost: SendCost,
+    pub(crate) v3: V3Shared,
     closed: Mutex<Vec<WatchId>>,
 }
 
 impl Shared {
     pub(crate) fn new(published: Published, limits: ClientLimits) -> Shared {
         Shared {
+            v3: V3Shared::new(published.view.v3(), limits.v3.quota_bytes),
             published: ArcSwap::from_pointee(published),
             metrics: Metrics::default(),
             stage: AtomicU8::new(stage::SERVING),

@@ -2,9 +2,10 @@
 
 use berth_wire::etcd::Version;
 
-/// The release of etcd whose v2 API this is: clients choose what they may ask for by it.
-pub const COMPATIBLE: &str = "3.4.23";
-pub(crate) const COMPATIBLE_CLUSTER: &str = "3.4.0";
+/// The release of etcd whose APIs these are: clients choose what they may ask for by it. Kubernetes asks for the
+/// progress of watches from this one on.
+pub const COMPATIBLE: &str = "3.5.13";
+pub(crate) const COMPATIBLE_CLUSTER: &str = "3.5.0";
 
 /// The answer, which is the same for everybody.
 pub(crate) fn document() -> String {

@@ -2,6 +2,13 @@
 
 use crate::config::Limits;
 
+/// A snapshot is written whole. So that of a large keyspace of v3 waits until the log has grown by this part of its size, and the
+/// disk writes a few times what clients do, not thousands of times.
+const SHARE_OF_STATE: u64 = 4;
+
+/// A smaller keyspace does not delay a snapshot.
+const SMALL_STATE_BYTES: u64 = 1 << 20;
+
 /// The snapshots of one replica: never two at a time.
 pub(crate) struct Snapshots {
     every: u64,
@@ -31,8 +38,9 @@ impl Snapshots {
     }
 
     /// Whether to take one at this applied index, after many entries or many bytes; it counts as begun then.
-    pub(crate) fn begin(&mut self, applied: u64) -> bool {
-        let many = applied >= self.last.saturating_add(self.every);
+    pub(crate) fn begin(&mut self, applied: u64, state_bytes: u64) -> bool {
+        let is_worth = state_bytes <= SMALL_STATE_BYTES || self.bytes >= state_bytes / SHARE_OF_STATE;
+        let many = applied >= self.last.saturating_add(self.every) && is_worth;
         let large = applied > self.last && self.bytes > self.most_bytes;
         let due = self.writing.is_none() && (many || large);
         if due {
@@ -86,24 +94,35 @@ mod tests {
     #[test]
     fn one_at_a_time_and_after_enough_entries() {
         let mut snapshots = snapshots(u64::MAX);
-        assert!(!snapshots.begin(149));
-        assert!(snapshots.begin(150));
-        assert!(!snapshots.begin(400));
+        assert!(!snapshots.begin(149, 0));
+        assert!(snapshots.begin(150, 0));
+        assert!(!snapshots.begin(400, 0));
         assert!(!snapshots.finish(149));
         assert!(snapshots.finish(150));
-        assert!(snapshots.begin(400));
+        assert!(snapshots.begin(400, 0));
     }
 
     #[test]
     fn after_enough_bytes() {
         let mut snapshots = snapshots(1_000);
         snapshots.weigh(1_000);
-        assert!(!snapshots.begin(51));
+        assert!(!snapshots.begin(51, 0));
         snapshots.weigh(1);
-        assert!(!snapshots.begin(50), "nothing new");
-        assert!(snapshots.begin(51));
+        assert!(!snapshots.begin(50, 0), "nothing new");
+        assert!(snapshots.begin(51, 0));
         assert!(snapshots.finish(51));
-        assert!(!snapshots.begin(52));
+        assert!(!snapshots.begin(52, 0));
+    }
+
+    #[test]
+    fn a_large_state_waits_for_a_share_of_its_size() {
+        let mut snapshots = snapshots(100 << 20);
+        snapshots.weigh(9 << 20);
+        assert!(!snapshots.begin(1_000, 40 << 20));
+        snapshots.weigh(1 << 20);
+        assert!(snapshots.begin(1_000, 40 << 20) && snapshots.finish(1_000));
+        snapshots.weigh(101 << 20);
+        assert!(snapshots.begin(1_001, 2 << 30), "the log has its own bound");
     }
 
     #[test]

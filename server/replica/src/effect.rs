@@ -1,9 +1,9 @@
 //! Everything a replica asks its driver to do.
 
 use crate::error::{ChangeError, FatalError, ReplyError};
-use crate::input::RequestId;
+use crate::input::{Millis, RequestId};
 use crate::members::Roster;
-use berth_store::{Applied, Event, Store, WatchId};
+use berth_store::{Applied, Event, Keyspace, Store, WatchId};
 use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message};
 use std::sync::Arc;
@@ -32,6 +32,16 @@ pub enum Effect {
         /// Of the [`crate::Input::QuorumRead`].
         id: RequestId,
     },
+    /// The same for a read of a lease. If the view has the lease, it was renewed as asked.
+    LeaseReady {
+        /// Of the [`crate::Input::LeaseRead`].
+        id: RequestId,
+        /// How long it lives at least; more than its time to live if it is newer than the question.
+        left_ms: Millis,
+    },
+    /// The keys of v3 just before a compaction. Watches that are up to date read it before the state after this batch, and then
+    /// the driver drops it where that delays nobody.
+    Retired(Arc<Keyspace>),
     /// The quorum read could not be confirmed in time.
     ReadFailed {
         /// Of the [`crate::Input::QuorumRead`].

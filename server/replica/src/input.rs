@@ -1,5 +1,6 @@
 //! Everything that can happen to a replica.
 
+use crate::leases::LeaseQuestion;
 use crate::members::Change;
 use berth_store::{Command, Key, Store, WatchId};
 use raft::eraftpb::{Entry, Message};
@@ -57,6 +58,14 @@ pub enum Input {
     QuorumRead {
         /// Named again in the answer.
         id: RequestId,
+    },
+    /// A linearizable read that renews a lease of v3, or asks for its time. Exactly one [`crate::Effect::LeaseReady`] or
+    /// [`crate::Effect::ReadFailed`] answers it. Only to be given when all members know v3.
+    LeaseRead {
+        /// Named again in the answer.
+        id: RequestId,
+        /// What the client wants.
+        question: LeaseQuestion,
     },
     /// Opens a watch: the history is scanned and the watch registered in one step, so that no event falls between.
     /// Answered by [`crate::Effect::WatchOpened`] or [`crate::Effect::WatchCleared`], at once.

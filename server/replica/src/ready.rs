@@ -246,10 +246,6 @@ impl Consensus {
         Ok(self.leads().then_some(first))
     }
 
-    pub(crate) fn read_index(&mut self, context: Vec<u8>) {
-        self.node.read_index(context);
-    }
-
     pub(crate) fn report_unreachable(&mut self, peer: u64) {
         self.node.report_unreachable(peer);
     }

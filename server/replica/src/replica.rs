@@ -13,6 +13,8 @@
 //! A request gets exactly one answer. What may have reached a leader is never proposed again: after a change of leaders the fate of such
 //! a write is unknown, and the client is told so.
 
+mod v3;
+
 use crate::codec::MAX_ENTRY_BYTES;
 use crate::compaction::Snapshots;
 use crate::config::{Recovered, ReplicaConfig};
@@ -22,6 +24,7 @@ use crate::error::{FatalError, ReplicaError, ReplyError};
 use crate::expiry::ClusterClock;
 use crate::forward::Forwards;
 use crate::input::{Input, Millis, RequestId};
+use crate::leases::{LeaseQuestion, Leases};
 use crate::log::{self, Log};
 use crate::members::Roster;
 use crate::pending::Pending;
@@ -29,9 +32,10 @@ use crate::reads::Reads;
 use crate::ready::{Consensus, ReadyOutput, snapshot_index};
 use crate::reconfigure::Reconfiguration;
 use crate::watches::{Position, WatchRequest, WatchTable};
-use berth_store::{Applied, Command, Store, StoreError, View};
+use berth_store::{Applied, Command, Kind, Store, StoreError, V3Write, View};
 use raft::Storage as _;
 use raft::eraftpb::{Entry, Message, MessageType};
+use std::sync::Arc;
 
 /// Entries proposed in one message: with [`BATCH_BYTES`] the unit that Raft takes or refuses as a whole.
 const BATCH_ENTRIES: usize = 256;
@@ -58,11 +62,14 @@ pub struct Replica {
     pub(crate) reads: Reads,
     watches: WatchTable,
     clock: ClusterClock,
+    leases: Leases,
+    /// Rounds of reads that have waited for the end of a lease.
+    released: Vec<Message>,
     forwards: Forwards,
     snapshots: Snapshots,
     /// The leader and term last reported.
     reported: (u64, u64),
-    /// The term that `clock` and `forwards` belong to.
+    /// The term that `clock`, `leases` and `forwards` belong to.
     office: Option<u64>,
     pub(crate) effects: Vec<Effect>,
     pub(crate) stopped: bool,
@@ -96,6 +103,8 @@ impl Replica {
             reads: Reads::new(config.incarnation),
             watches: WatchTable::default(),
             clock: ClusterClock::default(),
+            leases: Leases::default(),
+            released: Vec::new(),
             forwards: Forwards::default(),
             snapshots: Snapshots::new(&config.limits, applied),
             reported: (0, 0),
@@ -114,7 +123,7 @@ impl Replica {
 
     /// Takes one input of a batch. Proposals queued before one [`Replica::flush`] share one write to the log.
     pub fn queue(&mut self, input: Input, now: Millis) {
-        self.now = self.now.max(now);
+        self.advance(now);
         if self.stopped {
             return;
         }
@@ -127,7 +136,8 @@ impl Replica {
             Input::ChangeMembers { id, change } => self.change_members(id, change),
             Input::TransferLeader { to } => self.consensus.transfer(to),
             Input::Removed { by } => self.removed(by),
-            Input::QuorumRead { id } => self.quorum_read(id),
+            Input::QuorumRead { id } => self.quorum_read(id, None),
+            Input::LeaseRead { id, question } => self.quorum_read(id, Some(question)),
             Input::Watch {
                 id,
                 key,
@@ -182,7 +192,7 @@ impl Replica {
 
     /// Carries out what the queued inputs lead to and gives everything there is to do.
     pub fn flush(&mut self, now: Millis) -> Vec<Effect> {
-        self.now = self.now.max(now);
+        self.advance(now);
         if !self.stopped
             && let Err(error) = self.run()
         {
@@ -229,6 +239,13 @@ impl Replica {
         self.pending.len() + self.reads.len() + self.changes.waiting()
     }
 
+    /// A member whose disk or process stood still does not hold its clients' silence against their leases.
+    fn advance(&mut self, now: Millis) {
+        let passed = now.saturating_sub(self.now);
+        self.leases.pass(passed.min(2 * self.config.limits.tick_ms));
+        self.now += passed;
+    }
+
     fn tick(&mut self) {
         self.consensus.tick();
         self.tick_changes();
@@ -253,7 +270,11 @@ impl Replica {
             self.forwarded(message.entries);
         } else {
             self.heard(&message);
-            self.consensus.step(message);
+            match kind {
+                Some(MessageType::MsgReadIndex) => self.step_round(message),
+                Some(MessageType::MsgReadIndexResp) => self.step_confirmation(message),
+                _ => self.consensus.step(message),
+            }
         }
     }
 
@@ -323,7 +344,7 @@ impl Replica {
         self.batch.push(entry);
     }
 
-    fn quorum_read(&mut self, id: RequestId) {
+    fn quorum_read(&mut self, id: RequestId, question: Option<LeaseQuestion>) {
         if self.has_left() {
             let error = ReplyError::NoLeader;
             return self.effects.push(Effect::ReadFailed { id, error });
@@ -333,7 +354,7 @@ impl Replica {
             return self.effects.push(Effect::ReadFailed { id, error });
         }
         self.reads
-            .add(id, self.now + self.config.limits.request_timeout_ms);
+            .add(id, question, self.now + self.config.limits.request_timeout_ms);
     }
 
     /// The command with the cluster time it counts from: the leader's now, or 0 until a leader takes it.
@@ -353,21 +374,24 @@ impl Replica {
             self.office = office;
             self.clock.stop();
             self.forwards.forget();
+            self.leases.stop();
+            self.released.clear();
+            if office.is_some() {
+                self.leases.start(&self.store);
+            }
         }
     }
 
     fn run(&mut self) -> Result<(), FatalError> {
         self.consensus.stand(self.now);
         self.propose_batch();
-        if let Some(context) = self.reads.ask() {
-            self.consensus.read_index(context);
-        }
+        self.ask_round();
         loop {
             while let Some(turn) = self.consensus.turn()? {
                 self.carry_out(turn)?;
             }
             self.observe_office();
-            if !self.propose_expiry() {
+            if !(self.release_rounds() || self.propose_expiry() || self.propose_lease_ends()) {
                 break;
             }
         }
@@ -509,11 +533,16 @@ impl Replica {
         }
         let (origin, command) = entry::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
         self.level = self.level.max(command.kind.level());
+        if matches!(&command.kind, Kind::V3(v3) if matches!(v3.write, V3Write::Compact(_))) {
+            self.effects.push(Effect::Retired(Arc::clone(self.store.v3())));
+        }
         let outcome = self.store.apply(&command);
         if let Ok(applied) = &outcome {
             self.watches.notify(applied, &mut self.effects);
         }
-        if origin.incarnation == self.config.incarnation && origin.sequence == INTERNAL {
+        if let Kind::V3(v3) = &command.kind {
+            self.follow_leases(&v3.write, entry.term);
+        } else if origin.incarnation == self.config.incarnation && origin.sequence == INTERNAL {
             self.clock.finish();
         }
         let own = self.own_sequence(entry);
@@ -557,9 +586,11 @@ impl Replica {
     }
 
     fn serve_reads(&mut self) {
-        let ready = self.reads.take_ready(self.applied);
-        self.effects
-            .extend(ready.into_iter().map(|id| Effect::ReadReady { id }));
+        let ready = self.reads.take_ready(self.applied).into_iter();
+        self.effects.extend(ready.map(|(id, left_ms)| match left_ms {
+            Some(left_ms) => Effect::LeaseReady { id, left_ms },
+            None => Effect::ReadReady { id },
+        }));
     }
 
     fn snapshot_saved(&mut self, index: u64) {
@@ -580,7 +611,7 @@ impl Replica {
             // A member that joins has nothing yet that a snapshot could start from.
             return;
         }
-        let due = self.snapshots.begin(self.applied);
+        let due = self.snapshots.begin(self.applied, self.store.v3().bytes());
         let wanted = self.consensus.log().snapshot_wanted() && self.applied > 0;
         if !due && !wanted {
             return;

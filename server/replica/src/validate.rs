@@ -2,6 +2,7 @@
 //! whatever is refused here is dropped, as the network might have done.
 
 use crate::entry;
+use crate::leases::QUESTION_BYTES;
 use crate::log::Log;
 use crate::members::Roster;
 use crate::ready;
@@ -176,14 +177,17 @@ fn check_forward(message: &Message, receiver: &Receiver<'_>) -> Result<(), Refus
     require(valid && !message.entries.is_empty(), Refusal::Entries)
 }
 
+/// The name of a round, and maybe its questions about leases.
 fn check_read(message: &Message) -> Result<(), Refusal> {
-    match message.entries.as_slice() {
-        [only] => require(
-            !only.data.is_empty() && only.data.len() <= MAX_CONTEXT_BYTES,
-            Refusal::Context,
-        ),
-        [] | [_, _, ..] => Err(Refusal::Entries),
-    }
+    let context = match message.entries.as_slice() {
+        [context] => context,
+        [context, leases] if leases.data.len() % QUESTION_BYTES == 0 => context,
+        _ => return Err(Refusal::Entries),
+    };
+    require(
+        (1..=MAX_CONTEXT_BYTES).contains(&context.data.len()),
+        Refusal::Context,
+    )
 }
 
 #[cfg(test)]

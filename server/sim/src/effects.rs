@@ -6,9 +6,9 @@ use crate::sim_fs::DiskError;
 use crate::workload::{Outcome, failure, shown, success};
 use crate::world::{SimEvent, World};
 use berth_replica::{
-    Effect, Input, Message, MessageType, Persist, Reply, ReplyError, RequestId, encode_message,
+    Effect, Input, Message, MessageType, Persist, Reply, ReplyError, RequestId, SnapshotMark, encode_message,
 };
-use berth_store::{Command, Kind};
+use berth_store::{Command, Kind, Store};
 
 /// Where a planted bug strikes now and then, it strikes once in so many times.
 const PLANT_RARITY: u64 = 40;
@@ -21,6 +21,9 @@ const CALL_US: u64 = 20;
 
 impl World {
     pub(crate) fn carry_out(&mut self, at: usize, effect: Effect) -> Checked {
+        if self.hear_v3(at, &effect).is_some() {
+            return Ok(());
+        }
         match effect {
             Effect::Persist(persist) => self.persist(at, persist),
             Effect::Send(message) => self.send(at, &message),
@@ -31,6 +34,7 @@ impl World {
             } => self.send_snapshot(at, message, index, &store),
             Effect::Reply(reply) => self.reply(at, &reply),
             Effect::ReadReady { id } => self.read_ready(at, id),
+            Effect::LeaseReady { .. } | Effect::Retired(_) => Ok(()),
             Effect::ReadFailed { id, error } => self.answer(at, id, failure(&error, self.now)),
             Effect::WatchOpened { watch, index, .. } => self.watches.opened(watch, index),
             Effect::Notify { watch, event, last } => {
@@ -46,27 +50,7 @@ impl World {
                 self.count("watches cleared");
                 self.watches.cleared(watch, oldest, asked, &self.oracle)
             }
-            Effect::TakeSnapshot { mark, store } => {
-                let takes = self.disk_prng.long_tailed(self.faults.snapshot_us);
-                let fails = !self.is_calm && self.disk_prng.chance(self.faults.snapshot_loss);
-                let life = self.members[at].life;
-                if self.planted(PlantedBug::SnapshotReportedEarly) {
-                    let index = mark.index;
-                    self.schedule(0, at, SimEvent::SnapshotReported { life, index });
-                }
-                self.members[at]
-                    .disk
-                    .begin_snapshot(mark.clone(), (*store).clone());
-                let done = SimEvent::SnapshotWritten {
-                    life,
-                    mark: Box::new(mark),
-                    store,
-                    fails,
-                };
-                self.schedule(takes, at, done);
-                self.ambush_saving(at);
-                Ok(())
-            }
+            Effect::TakeSnapshot { mark, store } => self.take_snapshot(at, mark, store),
             Effect::Compact { through } => self.compact(at, through),
             Effect::LeaderChanged { leader, term } => {
                 self.trace
@@ -89,6 +73,28 @@ impl World {
                 detail: format!("member {}: {error}", self.members[at].id),
             }),
         }
+    }
+
+    fn take_snapshot(&mut self, at: usize, mark: SnapshotMark, store: Box<Store>) -> Checked {
+        let takes = self.disk_prng.long_tailed(self.faults.snapshot_us);
+        let fails = !self.is_calm && self.disk_prng.chance(self.faults.snapshot_loss);
+        let life = self.members[at].life;
+        if self.planted(PlantedBug::SnapshotReportedEarly) {
+            let index = mark.index;
+            self.schedule(0, at, SimEvent::SnapshotReported { life, index });
+        }
+        self.members[at]
+            .disk
+            .begin_snapshot(mark.clone(), (*store).clone());
+        let done = SimEvent::SnapshotWritten {
+            life,
+            mark: Box::new(mark),
+            store,
+            fails,
+        };
+        self.schedule(takes, at, done);
+        self.ambush_saving(at);
+        Ok(())
     }
 
     fn strikes(&mut self, plant: PlantedBug) -> bool {

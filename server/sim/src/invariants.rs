@@ -206,6 +206,8 @@ pub(crate) struct Oracle {
     drift_ppm: u64,
     /// Keys that expired in a later term than the one they were written in.
     pub(crate) expired_later: u64,
+    /// What each command of v3 changed, and when it was committed.
+    pub(crate) v3_changes: Vec<(u64, Vec<berth_mvcc::Change>)>,
     history: MembershipHistory,
     /// Members that know that they left.
     ended: BTreeSet<u64>,
@@ -443,7 +445,7 @@ impl Oracle {
                 format!("value {value} was committed at {before:?} and at {at}")
             })?;
         }
-        let mut next = self.reference.index() + 1;
+        let (mut next, revision) = (self.reference.index() + 1, self.reference.v3().revision());
         if let Ok(applied) = self.reference.apply(command) {
             for event in &applied.events {
                 require(event.index == next, Invariant::Index, || {
@@ -458,6 +460,10 @@ impl Oracle {
         require(self.reference.index() + 1 == next, Invariant::Index, || {
             format!("index {} without an event", self.reference.index())
         })?;
+        if matches!(command.kind, Kind::V3(_)) {
+            let changes = self.reference.v3().changes_since(revision + 1);
+            self.v3_changes.push((now_us, changes.cloned().collect()));
+        }
         self.check_group()?;
         let cluster_us = self.reference.cluster_ms() * 1000;
         let fastest = now_us + now_us * self.drift_ppm / 1_000_000 + CLOCK_SLACK_US;

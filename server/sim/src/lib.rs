@@ -32,6 +32,7 @@ mod snapshot_transfer;
 mod snapshots;
 mod tears;
 mod trace;
+mod v3;
 mod watches;
 mod workload;
 mod world;

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use table::Coverage;
 
-const USAGE: &str = "usage: berth-sim (--seed S | --seeds A..B) [--members N] [--churn | --mix] [--no-groups] [--plant NAME] [--trace] \
+const USAGE: &str = "usage: berth-sim (--seed S | --seeds A..B) [--members N] [--churn | --mix] [--v3] [--no-groups] [--plant NAME] [--trace] \
 [--no-shrink] [--until EVENT] [--load-us T] [--only-faults A,B,...] [--quiet RATE] [--thin N] [--no-watches] [--no-ambush] [--no-endings] [--no-holds] \
 [--threads N] [--keep-going] [--coverage] | --zoo [--plant NAME]";
 
@@ -36,6 +36,7 @@ struct Arguments {
     members: Option<u64>,
     trace: bool,
     churn: bool,
+    v3: bool,
     /// Members come and go in every other four seeds.
     mix: bool,
     plant: Option<PlantedBug>,
@@ -53,6 +54,7 @@ impl Arguments {
         let in_turn = [3, 1, 5, 3][usize::try_from(seed % 4).unwrap_or(0)];
         Options {
             churn: self.churn || self.mix && seed / 4 % 2 == 1,
+            v3: self.v3,
             plant: self.plant,
             reduction: self.reduction.clone(),
             trace: self.trace,
@@ -99,6 +101,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--plant" => arguments.plant = Some(PlantedBug::named(&words.next()?)?),
             "--trace" => arguments.trace = true,
             "--churn" => arguments.churn = true,
+            "--v3" => arguments.v3 = true,
             "--mix" => arguments.mix = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--threads" => arguments.threads = Some(words.next()?.parse().ok()?),
@@ -224,6 +227,7 @@ fn zoo(only: Option<PlantedBug>) -> ExitCode {
             SEED.set(seed);
             let options = Options {
                 churn: plant.needs_churn(),
+                v3: plant.needs_v3(),
                 plant: Some(plant),
                 ..Options::new(seed, 3)
             };

@@ -89,6 +89,14 @@ pub enum PlantedBug {
     DriverPanics,
     /// The log holds hardly anything for members that lag.
     LogKeptShort,
+    /// Ranges of v3 are served at once from what the member knows.
+    V3ReadWithoutQuorum,
+    /// A member calls a lease renewed, and the leader does not hear of that.
+    V3RenewalNotNoted,
+    /// An answer to a watch ends within a revision.
+    V3RevisionDivided,
+    /// An answer to a watch names the newest revision though events before it are still to come.
+    V3ProgressEarly,
 }
 
 impl PlantedBug {
@@ -150,6 +158,14 @@ impl PlantedBug {
         PlantedBug::LevelLost,
     ];
 
+    /// Those of the v3 API.
+    pub const OF_V3: [PlantedBug; 4] = [
+        PlantedBug::V3ReadWithoutQuorum,
+        PlantedBug::V3RenewalNotNoted,
+        PlantedBug::V3RevisionDivided,
+        PlantedBug::V3ProgressEarly,
+    ];
+
     /// All of them.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
         PlantedBug::OF_DRIVER
@@ -157,6 +173,7 @@ impl PlantedBug {
             .chain(PlantedBug::OF_MEMBERS)
             .chain(PlantedBug::OF_DISK)
             .chain(PlantedBug::OF_CHECKS)
+            .chain(PlantedBug::OF_V3)
     }
 
     /// The check that has to find it, where any other one would not do.
@@ -177,6 +194,10 @@ impl PlantedBug {
             (PlantedBug::DriverPanics, Invariant::Panic),
             (PlantedBug::LogKeptShort, Invariant::Outrun),
             (PlantedBug::LevelLost, Invariant::Level),
+            (PlantedBug::V3ReadWithoutQuorum, Invariant::Linearizable),
+            (PlantedBug::V3RenewalNotNoted, Invariant::EarlyExpiry),
+            (PlantedBug::V3RevisionDivided, Invariant::Watch),
+            (PlantedBug::V3ProgressEarly, Invariant::Watch),
         ];
         let own = pairs.into_iter().find(|(plant, _)| *plant == self);
         own.map(|(_, invariant)| invariant)
@@ -190,6 +211,11 @@ impl PlantedBug {
     /// The one of that name, as `Debug` writes it.
     pub fn named(name: &str) -> Option<PlantedBug> {
         PlantedBug::all().find(|plant| format!("{plant:?}") == name)
+    }
+
+    /// Whether it only matters to clients of v3.
+    pub fn needs_v3(self) -> bool {
+        PlantedBug::OF_V3.contains(&self)
     }
 
     /// Whether it only matters when the membership changes.

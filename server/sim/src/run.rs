@@ -28,6 +28,8 @@ pub struct Options {
     pub members: u64,
     /// Whether members join, are promoted, removed and replaced meanwhile.
     pub churn: bool,
+    /// Whether clients of the v3 API are at work too.
+    pub v3: bool,
     /// A bug to plant.
     pub plant: Option<PlantedBug>,
     /// What is left out.
@@ -85,6 +87,7 @@ impl Options {
             seed,
             members,
             churn: false,
+            v3: false,
             plant: None,
             reduction: Reduction::default(),
             trace: false,
@@ -94,9 +97,10 @@ impl Options {
     /// The command that plays this again.
     pub fn command(&self) -> String {
         let churn = if self.churn { " --churn" } else { "" };
+        let v3 = if self.v3 { " --v3" } else { "" };
         let plant = self.plant.map(|plant| format!(" --plant {plant:?}"));
         format!(
-            "cargo run -p berth-sim -- --seed {} --members {}{churn}{}{}",
+            "cargo run -p berth-sim -- --seed {} --members {}{churn}{v3}{}{}",
             self.seed,
             self.members,
             plant.unwrap_or_default(),
@@ -162,6 +166,7 @@ fn play(world: &mut World) -> Checked {
     world.start_all()?;
     heal(world)?;
     world.check_leases()?;
+    world.check_v3()?;
     world.check_histories()
 }
 

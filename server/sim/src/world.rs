@@ -13,6 +13,7 @@ use crate::prng::Prng;
 use crate::reduction::Reduction;
 use crate::run::Options;
 use crate::trace::Trace;
+use crate::v3::V3Clients;
 use crate::watches::WatchBook;
 use crate::workload::{self, ClientCall, Outcome, Workload};
 use berth_replica::{Effect, Entry, Input, Limits, Message, SnapshotMark, decode_message};
@@ -88,6 +89,9 @@ pub(crate) enum SimEvent {
     Request {
         id: u64,
     },
+    V3Request {
+        id: u64,
+    },
     Start {
         life: u64,
     },
@@ -99,6 +103,7 @@ pub(crate) enum SimEvent {
     /// Of no member.
     Admin,
     Clients,
+    V3Clients,
     Fault,
     Ambush,
     FalseAlarm,
@@ -143,6 +148,7 @@ pub(crate) struct World {
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
     pub(crate) workload: Workload,
+    pub(crate) v3: Option<V3Clients>,
     pub(crate) watches: WatchBook,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
@@ -178,6 +184,7 @@ impl World {
             members: Vec::new(),
             network: Network::new(seed, &faults),
             workload: Workload::new(seed),
+            v3: options.v3.then(|| V3Clients::new(seed)),
             watches: WatchBook::default(),
             oracle: Oracle::new(faults.drift_ppm, &(1..=options.members).collect::<Vec<_>>()),
             trace: Trace::new(options.trace),
@@ -228,6 +235,7 @@ impl World {
         self.start_all()?;
         self.schedule(self.workload.gap_us, 0, SimEvent::Clients);
         self.schedule(self.faults.gap_us, 0, SimEvent::Fault);
+        self.v3_clients();
         self.lay_ambushes();
         self.plan_false_alarm();
         if self.churn {
@@ -295,6 +303,7 @@ impl World {
                 next.what,
                 SimEvent::Admin
                     | SimEvent::Clients
+                    | SimEvent::V3Clients
                     | SimEvent::Fault
                     | SimEvent::Ambush
                     | SimEvent::FalseAlarm
@@ -360,6 +369,7 @@ impl World {
                 self.give_life(at, life, Input::SnapshotSaved { index })
             }
             SimEvent::Request { id } => self.take(at, id),
+            SimEvent::V3Request { id } => self.take_v3(at, id),
             SimEvent::Start { life } => {
                 let due = self.members[at].life == life && self.members[at].may_start();
                 if due { self.start(at) } else { Ok(()) }
@@ -370,6 +380,7 @@ impl World {
             SimEvent::Fault => self.fault(),
             SimEvent::WatchHere => self.watch_at(at),
             SimEvent::SlowDiskEnds
+            | SimEvent::V3Clients
             | SimEvent::FullDiskEnds
             | SimEvent::Ambush
             | SimEvent::FalseAlarm
@@ -386,6 +397,8 @@ impl World {
             self.members[at].slowness = 1;
         } else if matches!(what, SimEvent::FullDiskEnds) {
             self.members[at].disk.set_full(false);
+        } else if matches!(what, SimEvent::V3Clients) {
+            self.v3_clients();
         } else if matches!(what, SimEvent::Ambush) {
             self.ambush();
         } else if matches!(what, SimEvent::FalseAlarm) {
@@ -514,6 +527,7 @@ impl World {
         // What a member took in one batch with the news that it was removed is not done any more.
         if !effects.iter().any(|effect| matches!(effect, Effect::Removed)) {
             self.observe(at, roster_is_known)?;
+            self.watch_v3(at, &effects);
         }
         for effect in effects {
             if self.members[at].burns_out() {

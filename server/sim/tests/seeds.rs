@@ -3,12 +3,13 @@
 use berth_sim::{Failure, Invariant, Options, Outcome, PlantedBug, Reduction, run, shrink};
 use std::collections::BTreeMap;
 
-/// Seeds of a run of the tests, in all: of one, three, five members, and of members that come and go. `BERTH_SIM_SEEDS`
+/// Seeds of a run of the tests, in all: of one, three, five members, of members that come and go, and with clients of v3. `BERTH_SIM_SEEDS`
 /// asks for so many times more; without it `BERTH_TEST_FULL=1` asks for [`FULL`] times more.
 const ALONE: u64 = 50;
 const THREE: u64 = 220;
 const FIVE: u64 = 16;
 const CHURN: u64 = 60;
+const V3: u64 = 32;
 const FULL: u64 = 3;
 
 /// A planted bug is found within so many seeds.
@@ -224,6 +225,31 @@ fn regressions() {
 }
 
 #[test]
+fn clients_of_v3() {
+    let mut coverage = BTreeMap::new();
+    let all = (0..seeds(V3)).map(|seed| Options {
+        v3: true,
+        ..options(
+            seed,
+            [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()],
+            seed % 8 == 2,
+        )
+    });
+    check_each(all, &mut coverage);
+    let all = [
+        "v3 renewals",
+        "v3 watches overtaken",
+        "snapshots installed",
+        "leader changes",
+    ];
+    must_cover(&coverage, &all);
+    assert!(
+        coverage["v3 revisions"] > 1_000 && coverage["v3 leases ended"] > 100,
+        "{coverage:?}"
+    );
+}
+
+#[test]
 fn the_same_seed_gives_the_same_trace() {
     for (seed, churn) in [(1, false), (2, true), (3, false)] {
         let readable = || {
@@ -264,6 +290,7 @@ fn found(plant: PlantedBug) -> Option<(Options, Outcome)> {
     (0..PLANT_SEEDS).find_map(|seed| {
         let options = Options {
             plant: Some(plant),
+            v3: plant.needs_v3(),
             ..options(seed, 3, plant.needs_churn())
         };
         let outcome = run(&options);

@@ -1,7 +1,7 @@
 //! The state, and the one way to change it.
 
 use crate::auth::{Auth, AuthOutcome};
-use crate::command::{Command, FIRST_LEVEL, Kind, Put, TRANSACTION_LEVEL};
+use crate::command::{Command, FIRST_LEVEL, Kind, Put, TRANSACTION_LEVEL, V3_LEVEL};
 use crate::digest::mix;
 use crate::error::{StoreError, code};
 use crate::event::{Event, EventNode};
@@ -12,6 +12,7 @@ use crate::read::View;
 use crate::stats::Stats;
 use crate::tree::{Node, Tree};
 use crate::ttl::Deadlines;
+use crate::v3::{V3Applied, V3State};
 use std::fmt;
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ pub struct Store {
     pub(crate) cluster_ms: u64,
     pub(crate) stats: Stats,
     pub(crate) auth: Auth,
+    pub(crate) v3: V3State,
 }
 
 /// What a command did.
@@ -44,6 +46,8 @@ pub struct Applied {
     pub more_due: bool,
     /// What a change of users and roles came to.
     pub auth: Option<AuthOutcome>,
+    /// What a write of the v3 API came to, a refusal included.
+    pub v3: Option<V3Applied>,
     /// For each event that removed a directory which was not empty: its index, and the nodes just before it.
     pub(crate) removals: Vec<(u64, Tree)>,
 }
@@ -87,7 +91,9 @@ impl Store {
     /// The highest [`Kind::level`] among the commands that the state itself shows to have been carried out. Those that left no
     /// trace may have been of a higher one.
     pub fn level(&self) -> u16 {
-        if self.leases.is_empty() {
+        if self.has_v3() {
+            V3_LEVEL
+        } else if self.leases.is_empty() {
             FIRST_LEVEL
         } else {
             TRANSACTION_LEVEL
@@ -113,6 +119,7 @@ impl Store {
             self.cluster_ms,
             self.stats,
             self.auth.clone(),
+            self.v3.clone(),
         )
     }
 
@@ -120,7 +127,12 @@ impl Store {
     pub fn digest(&self) -> u64 {
         let hash = mix(mix(self.tree.hash(), self.history.hash()), self.index);
         let hash = self.leases.mix_into(hash);
-        self.auth.mix_into(mix(hash, self.cluster_ms))
+        let hash = self.auth.mix_into(mix(hash, self.cluster_ms));
+        if !self.has_v3() {
+            return hash;
+        }
+        let learners = self.v3.held_learners.iter().copied();
+        learners.fold(mix(hash, self.v3().digest()), mix)
     }
 
     /// Carries out one command. A refused one changes nothing but cluster time and the counters.
@@ -131,6 +143,7 @@ impl Store {
             Kind::Bump => Ok(self.bump()),
             Kind::Auth(change) => self.change_auth(change),
             Kind::Transaction(transaction) => self.transact(transaction),
+            Kind::V3(command) => Ok(self.apply_v3(command)),
             Kind::Set(_)
             | Kind::Create(_)
             | Kind::Update(_)
@@ -156,7 +169,7 @@ impl Store {
             Kind::CreateInOrder(put) => self.create_in_order(put),
             Kind::Delete { key, dir, recursive } => self.delete(key, *dir, *recursive),
             Kind::CompareAndDelete { key, condition } => self.compare_and_delete(key, condition),
-            Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) => {
+            Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) | Kind::V3(_) => {
                 self.refuse(code::INVALID_FIELD, "not a write of one key")
             }
         }
@@ -176,7 +189,7 @@ impl Store {
             Kind::CompareAndSwap(..) => &mut self.stats.swaps,
             Kind::Delete { .. } => &mut self.stats.deletes,
             Kind::CompareAndDelete { .. } => &mut self.stats.compare_deletes,
-            Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) => return,
+            Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) | Kind::V3(_) => return,
         };
         count.add(success);
     }

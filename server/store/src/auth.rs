@@ -3,9 +3,12 @@
 
 mod change;
 mod codec;
+mod rights;
+mod v3;
 
 use crate::digest::{mix, mix_bytes};
 use crate::key::MAX_KEY_BYTES;
+use berth_etcd3::auth::Permission;
 use imbl::OrdMap;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,6 +18,8 @@ pub(crate) use codec::{
     TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_change, read_role, read_user, role_record,
     user_record, write_change,
 };
+pub use rights::{Caller, Rights};
+pub use v3::{NO_PASSWORD, UserChange};
 
 /// The longest name of a user or a role; a longer one is refused.
 pub const MAX_AUTH_NAME_BYTES: usize = 256;
@@ -87,6 +92,10 @@ pub struct Auth {
     made: bool,
     users: OrdMap<String, Arc<User>>,
     roles: OrdMap<String, Arc<Role>>,
+    /// What roles permit on keys of v3.
+    permissions: OrdMap<String, Arc<[Permission]>>,
+    /// How often the v3 API has changed something.
+    revision: u64,
     /// What all users and roles cost.
     bytes: usize,
     /// The sum of the hashes of all users and roles.
@@ -254,7 +263,23 @@ impl Auth {
         if self.is_untouched() {
             return hash;
         }
-        mix(mix(hash, self.hash), 1 + u64::from(self.enabled))
+        mix(
+            mix(hash, self.hash),
+            1 + u64::from(self.enabled) + 2 * self.revision,
+        )
+    }
+
+    /// Makes credentials count. As in etcd, guests may use all keys of v2 unless their role was made before; true if it was not.
+    fn switch_on(&mut self) -> bool {
+        self.enabled = true;
+        let is_new = !self.roles.contains_key(GUEST);
+        if is_new {
+            self.put_role(Role {
+                name: GUEST.to_owned(),
+                permissions: Permissions::everything(),
+            });
+        }
+        is_new
     }
 
     fn put_user(&mut self, user: User) {
@@ -313,11 +338,6 @@ impl Auth {
             self.put_role(role);
         }
         fits
-    }
-
-    /// All users as they are stored, by name.
-    pub(crate) fn stored_users(&self) -> impl Iterator<Item = &Arc<User>> {
-        self.users.values()
     }
 
     /// All roles as they are stored, by name.

@@ -46,6 +46,9 @@ pub enum CodecError {
     /// Text that is not UTF-8.
     #[error("text is not UTF-8")]
     Text,
+    /// Not a protocol buffer of the kind that belongs there.
+    #[error("a message cannot be read")]
+    Message,
     /// Not a key.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -70,6 +73,10 @@ impl Writer {
             number >>= 7;
         }
         self.0.push(number.to_le_bytes()[0]);
+    }
+
+    pub(crate) fn signed(&mut self, number: i64) {
+        self.number(number.cast_unsigned());
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
@@ -120,6 +127,15 @@ impl<'a> Reader<'a> {
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(CodecError::Truncated)?;
         self.0 = rest;
         Ok(bytes)
+    }
+
+    pub(crate) fn signed(&mut self) -> Result<i64, CodecError> {
+        self.number().map(u64::cast_signed)
+    }
+
+    pub(crate) fn text(&mut self) -> Result<String, CodecError> {
+        let text = str::from_utf8(self.bytes()?).map_err(|_| CodecError::Text)?;
+        Ok(text.to_owned())
     }
 
     pub(crate) fn key(&mut self) -> Result<Key, CodecError> {

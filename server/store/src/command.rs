@@ -5,6 +5,7 @@ mod codec;
 use crate::auth::AuthChange;
 use crate::key::{Key, Value};
 use crate::transaction::Transaction;
+use crate::v3::V3Command;
 
 pub(crate) use codec::{read_condition, read_write, write_condition, write_kind};
 
@@ -16,6 +17,9 @@ pub const FIRST_LEVEL: u16 = 1;
 
 /// The level that brought transactions, and keys that hang on a lease.
 pub(crate) const TRANSACTION_LEVEL: u16 = 2;
+
+/// The level that brought the v3 API.
+pub const V3_LEVEL: u16 = 3;
 
 /// One replicated step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +67,8 @@ pub enum Kind {
     Auth(AuthChange),
     /// Several writes, or none of them.
     Transaction(Transaction),
+    /// A write of the v3 API.
+    V3(V3Command),
 }
 
 /// What to write.
@@ -130,14 +136,16 @@ impl Kind {
     /// of the log, so it is proposed only when all are known to speak that version. Once one is committed, that proves it.
     pub fn level(&self) -> u16 {
         let is_leased = self.put().is_some_and(|put| put.lease.is_some());
-        if is_leased || matches!(self, Kind::Transaction(_)) {
+        if matches!(self, Kind::V3(_)) {
+            V3_LEVEL
+        } else if is_leased || matches!(self, Kind::Transaction(_)) {
             TRANSACTION_LEVEL
         } else {
             FIRST_LEVEL
         }
     }
 
-    /// The one key that a client named; none for `Tick`, `Bump`, `Auth` and `Transaction`.
+    /// The one key that a client named; none for `Tick`, `Bump`, `Auth`, `Transaction` and `V3`.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Kind::Set(put)
@@ -146,7 +154,7 @@ impl Kind {
             | Kind::CompareAndSwap(put, _)
             | Kind::CreateInOrder(put) => Some(&put.key),
             Kind::Delete { key, .. } | Kind::CompareAndDelete { key, .. } => Some(key),
-            Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) => None,
+            Kind::Tick | Kind::Bump | Kind::Auth(_) | Kind::Transaction(_) | Kind::V3(_) => None,
         }
     }
 
@@ -163,7 +171,8 @@ impl Kind {
             | Kind::Tick
             | Kind::Bump
             | Kind::Auth(_)
-            | Kind::Transaction(_) => None,
+            | Kind::Transaction(_)
+            | Kind::V3(_) => None,
         }
     }
 

@@ -1,5 +1,5 @@
 //! The keyspace as a pure, deterministic state machine: a tree of files and directories with the semantics of etcd's v2
-//! keys. `Store::apply` takes one replicated command at a time; no clock, no randomness, no IO.
+//! keys, and beside it the keys of v3. `Store::apply` takes one replicated command at a time; no clock, no randomness, no IO.
 //!
 //! Equal command sequences give equal states and equal [`Store::digest`]s on every member. Time is *cluster time*: a
 //! replicated, monotone count of milliseconds that comes in with each command.
@@ -23,16 +23,18 @@ mod stats;
 mod transaction;
 mod tree;
 mod ttl;
+mod v3;
 mod watch;
 mod write;
 
 pub use apply::{Applied, EXPIRIES_PER_TICK, MAX_TTL_SECONDS, Store};
 pub use auth::{
-    Access, Auth, AuthChange, AuthOutcome, GUEST, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_PATTERN_BYTES,
-    Permissions, ROOT, Role, User,
+    Access, Auth, AuthChange, AuthOutcome, Caller, GUEST, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES,
+    MAX_PATTERN_BYTES, NO_PASSWORD, Permissions, ROOT, Rights, Role, User, UserChange,
 };
+pub use berth_mvcc::Keyspace;
 pub use codec::CodecError;
-pub use command::{Command, Condition, FIRST_LEVEL, Kind, MAX_COMMAND_BYTES, Put};
+pub use command::{Command, Condition, FIRST_LEVEL, Kind, MAX_COMMAND_BYTES, Put, V3_LEVEL};
 pub use error::{StoreError, code, message};
 pub use event::{Action, Event, EventNode, remaining_seconds};
 pub use history::HISTORY_EVENTS;
@@ -41,4 +43,5 @@ pub use read::{NodeView, View};
 pub use snapshot::{CHUNK_BYTES, Chunks, Restorer, SnapshotError, restore};
 pub use stats::{Count, Stats};
 pub use transaction::{Requirement, Transaction};
+pub use v3::{V3Applied, V3Command, V3Write};
 pub use watch::{Notice, Registered, WatchId, Watches};

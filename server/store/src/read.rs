@@ -8,6 +8,9 @@ use crate::key::{Key, Value, below};
 use crate::lease::Leases;
 use crate::stats::Stats;
 use crate::tree::{Lookup, Node, Tree};
+use crate::v3::{V3State, V3Write};
+use berth_mvcc::Keyspace;
+use std::sync::Arc;
 
 /// The longest value of a write that counts as upkeep.
 const UPKEEP_VALUE_BYTES: usize = 4 << 10;
@@ -21,6 +24,7 @@ pub struct View {
     cluster_ms: u64,
     stats: Stats,
     auth: Auth,
+    v3: V3State,
 }
 
 /// A node as a get shows it.
@@ -69,6 +73,7 @@ impl View {
         cluster_ms: u64,
         stats: Stats,
         auth: Auth,
+        v3: V3State,
     ) -> View {
         View {
             tree,
@@ -77,6 +82,7 @@ impl View {
             cluster_ms,
             stats,
             auth,
+            v3,
         }
     }
 
@@ -100,6 +106,16 @@ impl View {
         &self.auth
     }
 
+    /// The keys and leases of the v3 API.
+    pub fn v3(&self) -> &Arc<Keyspace> {
+        &self.v3.keyspace
+    }
+
+    /// Whether a member stays without a vote until a client promotes it.
+    pub fn holds_learner(&self, id: u64) -> bool {
+        self.v3.held_learners.contains(&id)
+    }
+
     /// Whether a command does no more than keep alive, change a little or remove what is there and has a time to live, or removes
     /// something else: what has to go on where there is hardly any room for the log.
     pub fn is_upkeep(&self, kind: &Kind) -> bool {
@@ -115,6 +131,7 @@ impl View {
                         && is_short
                         && there.is_some_and(|node| self.leases.deadline_of(node).is_some()))
             }
+            Kind::V3(command) => !command.write.grows() && !matches!(command.write, V3Write::Users(_)),
             Kind::Create(_) | Kind::CreateInOrder(_) | Kind::Tick | Kind::Bump | Kind::Auth(_) => false,
         }
     }

@@ -1,7 +1,8 @@
 //! The whole state as a sequence of small chunks, and back. A restored state goes on exactly as the original would.
 //!
-//! The chunks cut one stream of records: a header, users and roles if there ever were any, leases if there are any, the nodes
-//! in the order of keys, the slots of the history, an end with a hash over everything. A record is its length and its bytes.
+//! The chunks cut one stream of records: a header, users and roles if there ever were any, what belongs to v3 if it was ever
+//! used, leases if there are any, the nodes in the order of keys, the slots of the history, an end with a hash over everything. A
+//! record is its length and its bytes.
 
 use crate::apply::Store;
 use crate::auth::{
@@ -15,6 +16,7 @@ use crate::key::Key;
 use crate::lease::{Lease, LeaseNumber};
 use crate::stats::Stats;
 use crate::tree::{Lookup, Node};
+use crate::v3;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -30,6 +32,9 @@ const WITH_AUTH: u64 = 1;
 
 /// Added to the version when leases follow, and each node tells on which it hangs; likewise only if there are any.
 const WITH_LEASES: u64 = 2;
+
+/// Added to the version when the records of v3 follow; likewise only if there are any.
+const WITH_V3: u64 = 4;
 
 /// The longest record that is read back: an event with the two largest values a command can carry.
 const MAX_RECORD_BYTES: usize = 2 * crate::command::MAX_COMMAND_BYTES + (64 << 10);
@@ -73,6 +78,9 @@ pub enum SnapshotError {
     /// Leases that no state can contain.
     #[error("snapshot of leases is not valid")]
     Leases,
+    /// Keys or leases of v3 that no state can contain.
+    #[error("snapshot of v3 is not valid")]
+    V3(#[from] berth_mvcc::Invalid),
     /// An event that does not belong where it stands.
     #[error("snapshot event {index} is not valid")]
     Event {
@@ -94,6 +102,7 @@ const TAG_NO_EVENT: u8 = 4;
 const TAG_END: u8 = 5;
 // 6 to 8 are users and roles.
 const TAG_LEASE: u8 = 9;
+// 10 to 14 are those of v3.
 
 const FLAG_DIR: u8 = 1;
 const FLAG_VALUE: u8 = 2;
@@ -133,6 +142,7 @@ pub struct Chunks {
 enum Part {
     Header,
     Auth,
+    V3(v3::Records),
     LeasesAfter(u64),
     NodesAfter(Key),
     SlotsFrom(usize),
@@ -167,20 +177,17 @@ impl Chunks {
         self.next = match std::mem::replace(&mut self.next, Part::Done) {
             Part::Header => {
                 records.push(header_record(&self.store));
-                if self.store.auth.is_untouched() {
-                    Part::LeasesAfter(0)
-                } else {
-                    Part::Auth
-                }
+                Part::Auth
             }
             // All at once: their size is bounded.
             Part::Auth => {
-                let auth = &self.store.auth;
-                records.push(auth_record(auth));
-                records.extend(auth.stored_users().map(|user| user_record(user)));
-                records.extend(auth.stored_roles().map(|role| role_record(role)));
-                Part::LeasesAfter(0)
+                records.extend(auth_records(&self.store));
+                Part::V3(v3::Records::Header)
             }
+            Part::V3(_) if !self.store.has_v3() => Part::LeasesAfter(0),
+            Part::V3(v3) => v3
+                .fill(&self.store, &mut records)
+                .map_or(Part::LeasesAfter(0), Part::V3),
             Part::LeasesAfter(mut last) => {
                 for (number, lease) in self.store.leases.after(last).take(RECORDS_AT_A_TIME) {
                     records.push(lease_record(number, lease));
@@ -234,12 +241,22 @@ impl Chunks {
     }
 }
 
+fn auth_records(store: &Store) -> impl Iterator<Item = Vec<u8>> {
+    let auth = &store.auth;
+    let switch = (!auth.is_untouched()).then(|| auth_record(auth));
+    let roles = auth.stored_roles().map(|role| role_record(role));
+    switch
+        .into_iter()
+        .chain(auth.users().map(user_record))
+        .chain(roles)
+}
+
 fn header_record(store: &Store) -> Vec<u8> {
     let mut out = Writer::default();
     out.byte(TAG_HEADER);
     let auth = u64::from(!store.auth.is_untouched()) * WITH_AUTH;
     let leases = u64::from(!store.leases.is_empty()) * WITH_LEASES;
-    out.number(SNAPSHOT_VERSION + auth + leases);
+    out.number(SNAPSHOT_VERSION + auth + leases + u64::from(store.has_v3()) * WITH_V3);
     out.number(store.index);
     out.number(store.cluster_ms);
     out.number(store.tree.len() as u64);
@@ -396,6 +413,7 @@ fn read_action(tag: u8) -> Result<Action, CodecError> {
 pub struct Restorer {
     store: Store,
     header: Option<Header>,
+    v3: v3::Restoring,
     slots: VecDeque<Option<Arc<Event>>>,
     bytes: Vec<u8>,
     sequence: u64,
@@ -414,6 +432,8 @@ struct Header {
     has_auth: bool,
     /// Leases follow.
     has_leases: bool,
+    /// The records of v3 follow.
+    has_v3: bool,
 }
 
 /// The state of a sequence of chunks.
@@ -472,6 +492,9 @@ impl Restorer {
             {
                 self.take_auth(tag, &mut from)?;
             }
+            (_, Some(header)) if header.has_v3 && v3::is_record(tag) => {
+                self.v3.take(tag, &mut from, &mut self.store)?;
+            }
             (TAG_LEASE, Some(header)) if header.has_leases && self.store.tree.len() == 0 => {
                 let (number, lease) = read_lease(&mut from)?;
                 let number = LeaseNumber::new(number).filter(|number| number.get() <= self.store.index);
@@ -488,6 +511,7 @@ impl Restorer {
             (TAG_EVENT, Some(_)) => self.take_slot(Some(read_event(&mut from)?))?,
             (TAG_NO_EVENT, Some(_)) => self.take_slot(None)?,
             (TAG_END, Some(header)) => {
+                self.v3.finish(&mut self.store)?;
                 self.check_end(header, from.number()?)?;
                 self.ended = true;
             }
@@ -501,7 +525,7 @@ impl Restorer {
     fn take_header(&mut self, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
         let version = from.number()?;
         let parts = version.wrapping_sub(SNAPSHOT_VERSION);
-        if parts & !(WITH_AUTH | WITH_LEASES) != 0 {
+        if parts & !(WITH_AUTH | WITH_LEASES | WITH_V3) != 0 {
             return Err(CodecError::Version { version }.into());
         }
         self.store.index = from.number()?;
@@ -527,6 +551,7 @@ impl Restorer {
             history_hash,
             has_auth: parts & WITH_AUTH != 0,
             has_leases: parts & WITH_LEASES != 0,
+            has_v3: parts & WITH_V3 != 0,
         });
         Ok(())
     }
@@ -590,6 +615,9 @@ impl Restorer {
 
     fn check_end(&self, header: &Header, hash: u64) -> Result<(), SnapshotError> {
         if self.store.tree.len() as u64 != header.nodes || self.slots.len() != header.slots {
+            return Err(SnapshotError::Header);
+        }
+        if header.has_v3 != self.store.has_v3() {
             return Err(SnapshotError::Header);
         }
         if header.has_auth == self.store.auth.is_untouched() {

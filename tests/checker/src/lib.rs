@@ -1,8 +1,9 @@
 //! What the simulator and the tests of real processes share: the check whether answers could have come from one
-//! register, and a seeded generator.
+//! register, the rules of etcd's v3 API, and a seeded generator.
 #![forbid(unsafe_code)]
 
 pub mod prng;
 mod register;
+pub mod v3;
 
 pub use register::{Answer, Call, Cell, Compare, NEVER, Op, Verdict, check};

@@ -72,9 +72,36 @@ impl Stream {
     /// # Errors
     /// When the connection fails or no head comes in time.
     pub fn try_open(address: SocketAddr, target: &str, limit: Duration) -> std::io::Result<Self> {
+        Self::send(
+            address,
+            &format!("GET {target} HTTP/1.1\r\nHost: test\r\n\r\n"),
+            limit,
+        )
+    }
+
+    /// The same for a request with a body.
+    pub(crate) fn post(
+        address: SocketAddr,
+        target: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+        limit: Duration,
+    ) -> std::io::Result<Self> {
+        let headers: String = headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\r\n"))
+            .collect();
+        let head = format!(
+            "POST {target} HTTP/1.1\r\nHost: test\r\nContent-Length: {}\r\n",
+            body.len()
+        );
+        Self::send(address, &format!("{head}{headers}\r\n{body}"), limit)
+    }
+
+    fn send(address: SocketAddr, request: &str, limit: Duration) -> std::io::Result<Self> {
         let mut socket = TcpStream::connect_timeout(&address, limit)?;
         socket.set_read_timeout(Some(limit))?;
-        write!(socket, "GET {target} HTTP/1.1\r\nHost: test\r\n\r\n")?;
+        socket.write_all(request.as_bytes())?;
         let mut reader = BufReader::new(socket);
         let head = read_head(&mut reader)?;
         let chunked = head.header("transfer-encoding") == Some("chunked");

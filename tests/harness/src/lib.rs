@@ -21,6 +21,7 @@ mod rootfs;
 mod saved;
 mod scratch;
 mod typed;
+mod v3;
 mod wait;
 
 pub use berth::{Berth, Engine, Store};
@@ -41,6 +42,7 @@ pub use rootfs::{busybox_rootfs, tools_rootfs};
 pub use saved::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
 pub use typed::Typed;
+pub use v3::{V3, V3Stream, base64, number_of, text_of};
 pub use wait::until;
 
 /// Whether the long tests go to their full numbers: with `BERTH_TEST_FULL=1` in the environment.

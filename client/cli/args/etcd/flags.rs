@@ -45,9 +45,11 @@ const LOG_OUTPUTS: Kind = Kind::Only(&["", "default", "stderr"], "the log goes t
 const OF_04: Kind = Kind::Idle(IGNORED);
 const OF_04_BOOL: Kind = Kind::IdleBool(IGNORED);
 const IGNORED: &str = "2.x takes it from command lines of 0.4, and ignores it as well";
-const OF_V3: Kind = Kind::Idle(V3);
-const OF_V3_BOOL: Kind = Kind::IdleBool(V3);
-const V3: &str = "it is of the v3 API, which is not there";
+const OF_BACKEND: Kind = Kind::Idle(BACKEND);
+const OF_BACKEND_BOOL: Kind = Kind::IdleBool(BACKEND);
+const BACKEND: &str = "it tunes etcd's database, and a member keeps the keys of v3 in memory";
+const CALLS: &str = "a connection may have 10,000 calls, and is never cut for its pings";
+const TOKENS: &str = "a token is good until the password changes";
 
 const PORTS: &str = "a port is free again as soon as its process has ended";
 const MEMBERS: &str = "a member that does not answer is known by its heartbeats";
@@ -63,7 +65,7 @@ pub(super) const COMMANDS: [(&str, &str); 2] = [
     ),
     (
         "grpc-proxy",
-        "it is of the v3 API; 'berth proxy', or --proxy on, is one for v2",
+        "'berth proxy', or --proxy on, passes gRPC on to the members",
     ),
 ];
 
@@ -201,7 +203,7 @@ const ONLY_ETCD: &[(&str, Kind, &str)] = &[
     ),
     (
         "enable-v2",
-        Kind::Only(&["true"], "there is nothing but the v2 API"),
+        Kind::Only(&["true"], "the v2 API is always served"),
         "",
     ),
     (
@@ -296,7 +298,7 @@ const ONLY_ETCD: &[(&str, Kind, &str)] = &[
     ),
     (
         "experimental-enable-v2v3",
-        Kind::Never("there is no v3 store that could serve v2"),
+        Kind::Never("v2 has keys of its own"),
         "",
     ),
     // Of 3.5.
@@ -310,8 +312,8 @@ const ONLY_ETCD: &[(&str, Kind, &str)] = &[
     ("raft-read-timeout", Kind::Idle(MEMBERS), ""),
     ("raft-write-timeout", Kind::Idle(MEMBERS), ""),
     ("v2-deprecation", Kind::Idle("the v2 API stays"), ""),
-    ("client-cert-file", OF_V3, ""),
-    ("client-key-file", OF_V3, ""),
+    ("client-cert-file", OF_BACKEND, ""),
+    ("client-key-file", OF_BACKEND, ""),
     ("peer-client-cert-file", Kind::Never(ONE_CERTIFICATE), ""),
     ("peer-client-key-file", Kind::Never(ONE_CERTIFICATE), ""),
     (
@@ -348,35 +350,49 @@ const ONLY_ETCD: &[(&str, Kind, &str)] = &[
         "",
     ),
     // Of the v3 API.
-    ("enable-grpc-gateway", OF_V3_BOOL, ""),
-    ("backend-bbolt-freelist-type", OF_V3, ""),
-    ("experimental-compact-hash-check-enabled", OF_V3_BOOL, ""),
-    ("experimental-compact-hash-check-time", OF_V3, ""),
-    ("experimental-enable-lease-checkpoint-persist", OF_V3_BOOL, ""),
-    ("experimental-compaction-sleep-interval", OF_V3, ""),
-    ("experimental-downgrade-check-time", OF_V3, ""),
-    ("experimental-memory-mlock", OF_V3_BOOL, ""),
-    ("experimental-txn-mode-write-with-shared-buffer", OF_V3_BOOL, ""),
-    ("experimental-bootstrap-defrag-threshold-megabytes", OF_V3, ""),
-    ("experimental-stop-grpc-service-on-defrag", OF_V3_BOOL, ""),
-    ("auto-compaction-retention", OF_V3, ""),
-    ("auto-compaction-mode", OF_V3, ""),
-    ("quota-backend-bytes", OF_V3, ""),
-    ("backend-batch-interval", OF_V3, ""),
-    ("backend-batch-limit", OF_V3, ""),
-    ("max-txn-ops", OF_V3, ""),
-    ("max-request-bytes", OF_V3, ""),
-    ("max-concurrent-streams", OF_V3, ""),
-    ("grpc-keepalive-min-time", OF_V3, ""),
-    ("grpc-keepalive-interval", OF_V3, ""),
-    ("grpc-keepalive-timeout", OF_V3, ""),
-    ("auth-token", OF_V3, ""),
-    ("auth-token-ttl", OF_V3, ""),
-    ("bcrypt-cost", OF_V3, ""),
-    ("experimental-backend-bbolt-freelist-type", OF_V3, ""),
-    ("experimental-compaction-batch-limit", OF_V3, ""),
-    ("experimental-watch-progress-notify-interval", OF_V3, ""),
-    ("experimental-enable-lease-checkpoint", OF_V3_BOOL, ""),
+    (
+        "enable-grpc-gateway",
+        Kind::Always("v3 is always served as JSON too"),
+        "",
+    ),
+    ("backend-bbolt-freelist-type", OF_BACKEND, ""),
+    ("experimental-compact-hash-check-enabled", OF_BACKEND_BOOL, ""),
+    ("experimental-compact-hash-check-time", OF_BACKEND, ""),
+    (
+        "experimental-enable-lease-checkpoint-persist",
+        OF_BACKEND_BOOL,
+        "",
+    ),
+    ("experimental-compaction-sleep-interval", OF_BACKEND, ""),
+    ("experimental-downgrade-check-time", OF_BACKEND, ""),
+    ("experimental-memory-mlock", OF_BACKEND_BOOL, ""),
+    (
+        "experimental-txn-mode-write-with-shared-buffer",
+        OF_BACKEND_BOOL,
+        "",
+    ),
+    (
+        "experimental-bootstrap-defrag-threshold-megabytes",
+        OF_BACKEND,
+        "",
+    ),
+    ("experimental-stop-grpc-service-on-defrag", OF_BACKEND_BOOL, ""),
+    ("backend-batch-interval", OF_BACKEND, ""),
+    ("backend-batch-limit", OF_BACKEND, ""),
+    ("max-concurrent-streams", Kind::Idle(CALLS), ""),
+    ("grpc-keepalive-min-time", Kind::Idle(CALLS), ""),
+    ("grpc-keepalive-interval", Kind::Idle(CALLS), ""),
+    ("grpc-keepalive-timeout", Kind::Idle(CALLS), ""),
+    ("auth-token", Kind::Idle(TOKENS), ""),
+    ("auth-token-ttl", Kind::Idle(TOKENS), ""),
+    (
+        "bcrypt-cost",
+        Kind::Idle("passwords are hashed with the cost 10"),
+        "",
+    ),
+    ("experimental-backend-bbolt-freelist-type", OF_BACKEND, ""),
+    ("experimental-compaction-batch-limit", OF_BACKEND, ""),
+    ("experimental-enable-lease-checkpoint", OF_BACKEND_BOOL, ""),
 ];
 
 /// The flags that do something, for the help.

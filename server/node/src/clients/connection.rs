@@ -3,7 +3,7 @@
 
 use crate::clients::direct::{self, CommonHeaders, NextStep};
 use crate::clients::listener::Phase;
-use crate::clients::{live, v3};
+use crate::clients::{http2, live};
 use crate::clock::Clock;
 use crate::handle::Refusal;
 use crate::http::MAX_TARGET_BYTES;
@@ -17,6 +17,7 @@ use crate::v2::auth::{self, CertificateName, RequestCredentials};
 use crate::v2::body::Body;
 use crate::v2::error::{Failure, Refused};
 use crate::v2::{Answer, App, error, keys, transaction};
+use crate::v3::gateway;
 use axum::Router;
 use axum::response::IntoResponse as _;
 use bytes::BytesMut;
@@ -91,7 +92,7 @@ impl PortService {
     }
 
     async fn reply(
-        app: &App,
+        app: &Arc<App>,
         routes: &TowerToHyperService<Router>,
         mut request: Request<Incoming>,
         pace: &Arc<Pace>,
@@ -112,7 +113,13 @@ impl PortService {
         {
             return error::plain(StatusCode::URI_TOO_LONG, "414 URI Too Long\n");
         }
-        match path::read(uri.path()) {
+        let path = path::read(uri.path());
+        if let Path::Clean(path) = &path
+            && let Some(method) = gateway::method_path(path)
+        {
+            return Box::pin(gateway::answer(app, pace, method, request)).await;
+        }
+        match path {
             Path::Malformed => error::malformed_path(),
             Path::Elsewhere(clean) => error::elsewhere(&clean, uri.query(), request.method()),
             Path::Clean(path) if app.handle.admit().is_err() && tells_data(&path) => {
@@ -164,15 +171,22 @@ pub(crate) async fn serve<S: Socket>(
 ) {
     let pace = Arc::new(Pace::new(clock).of_client(client_name, S::SECURE));
     let mut io = Paced::new(socket, pace);
+    let mut is_new = true;
     loop {
         // Boxed so that its memory is free while a watch is open.
         let answer = match Box::pin(plain(&mut io, port_service, shared, &mut phase)).await {
             NextStep::Ended => return io.socket.part(),
             NextStep::Open(answer) => answer,
-            NextStep::Hyper if v3::is_grpc(&io.ahead) => {
-                return Box::pin(v3::refuse(io, &mut phase)).await;
-            }
             NextStep::Hyper => {
+                if let PortService::Clients { app, .. } = &**port_service
+                    && std::mem::take(&mut is_new)
+                {
+                    match Box::pin(http2::is_spoken(&mut io, &mut phase)).await {
+                        Some(true) => return Box::pin(http2::serve(io, app, &mut phase)).await,
+                        Some(false) => {}
+                        None => return,
+                    }
+                }
                 let Some((back, answer)) = Box::pin(exchange(io, port_service, shared, &mut phase)).await
                 else {
                     return;

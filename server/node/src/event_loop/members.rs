@@ -215,7 +215,15 @@ impl EventLoop {
     /// A vote for a member that was added, for each in its turn. The replica refuses it until the member has caught up.
     fn promotion(&mut self) -> Option<Change> {
         let reached = |id: &u64| self.effects.peers.reaches(*id);
-        let learners: Vec<u64> = self.replica.roster().learners.iter().copied().collect();
+        let is_free = |id: &u64| !self.replica.store().holds_learner(*id);
+        let learners: Vec<u64> = self
+            .replica
+            .roster()
+            .learners
+            .iter()
+            .copied()
+            .filter(is_free)
+            .collect();
         let odd = self
             .odd_voters
             .as_ref()

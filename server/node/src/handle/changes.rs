@@ -50,6 +50,7 @@ impl Handle {
                 MembershipChange::Lead { id: None } => leader != 0 && leader != before,
                 MembershipChange::Add { .. }
                 | MembershipChange::Remove { .. }
+                | MembershipChange::Promote { .. }
                 | MembershipChange::Move { .. } => true,
             };
             if led && change.shows(&self.cluster.roster()) {

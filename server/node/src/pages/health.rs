@@ -1,5 +1,5 @@
-//! `/health`: there is a leader, a quorum read succeeds in time, the disk takes what is written, and no other cluster misses
-//! this member.
+//! `/health`: there is a leader, a quorum read succeeds in time, the disk takes what is written, no other cluster misses
+//! this member, and v3 is within its quota.
 
 use crate::metrics::{Metrics, REASONS};
 use crate::v2::App;
@@ -52,6 +52,9 @@ async fn trouble(app: &App) -> Option<usize> {
     }
     if app.handle.cluster.is_claimed() {
         return Some(5);
+    }
+    if app.handle.shared.v3.is_full(app.handle.published().view.v3()) {
+        return Some(6);
     }
     let read = tokio::time::timeout(PATIENCE, app.handle.quorum_read()).await;
     (!matches!(read, Ok(Ok(Ok(()))))).then_some(1)

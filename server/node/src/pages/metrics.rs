@@ -26,6 +26,7 @@ fn text(app: &App, process: &Process) -> String {
     server(app, &mut page);
     log(app, &mut page);
     store(app, &mut page);
+    super::metrics_v3::tell(app, &mut page);
     of_process(app, process, &mut page);
     own_state(app, &mut page);
     votes(app, &mut page);

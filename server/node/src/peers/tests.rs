@@ -78,7 +78,7 @@ fn calls_are_judged_and_a_member_without_its_data_is_not_let_in_again() {
     assert_eq!(judge(|hello| hello.cluster = 8), Err(Reason::Cluster));
     assert_eq!(judge(|hello| hello.to = 3), Err(Reason::Address));
     assert_eq!(judge(|hello| hello.from = 1), Err(Reason::Address));
-    assert_eq!(judge(|hello| hello.versions = (3, 9)), Err(Reason::Version));
+    assert_eq!(judge(|hello| hello.versions = (4, 9)), Err(Reason::Version));
     assert_eq!(judge(|hello| hello.protocol.clear()), Err(Reason::Version));
     assert_eq!(judge(|_| ()), Ok(2));
     assert_eq!(judge(|hello| hello.birth = 6), Err(Reason::OtherData));

@@ -12,6 +12,7 @@ use hyper::body::{Body as _, Incoming};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -57,6 +58,13 @@ impl Gateway {
             members,
             read_only: config.read_only,
             held: Semaphore::new(MAX_HELD_KIB),
+        }
+    }
+
+    /// Hands a connection of gRPC to a member. What it would write cannot be seen, so a gateway that only reads closes it.
+    pub(super) async fn tunnel(&self, client: impl AsyncRead + AsyncWrite + Unpin) {
+        if !self.read_only {
+            super::tunnel::pass(client, &self.members).await;
         }
     }
 

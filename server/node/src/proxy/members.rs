@@ -190,6 +190,15 @@ impl Members {
         takes
     }
 
+    /// The same for a member whose answers the gateway will not see: it is asked before.
+    pub(super) async fn serves_cluster(&self, url: &str) -> bool {
+        let Some((headers, _)) = list(&self.upstream, url, "/v2/members").await else {
+            self.failed(url);
+            return false;
+        };
+        self.takes_answer(url, &headers).await
+    }
+
     /// Asks one after the other for the list of members. None if nobody told of use; else whether it was all. Members of another
     /// cluster count when nobody else answers.
     async fn refresh(&self) -> Option<bool> {

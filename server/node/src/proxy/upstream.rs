@@ -119,7 +119,8 @@ impl Upstream {
         }
     }
 
-    async fn connect(&self, url: &str) -> Result<Sender, UpstreamError> {
+    /// A new connection to a member.
+    pub(super) async fn dial(&self, url: &str) -> Result<PeerStream, UpstreamError> {
         let wrong = || UpstreamError::Unsent(std::io::ErrorKind::InvalidInput.into());
         let (secure, place) = wire::place(url).ok_or_else(wrong)?;
         let connected = timeout(self.dial, TcpStream::connect(place)).await;
@@ -127,14 +128,18 @@ impl Upstream {
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             .and_then(|socket| watch_over(&socket, SILENCE, self.write_ms).map(|()| socket))
             .map_err(UpstreamError::Unsent)?;
-        let socket = if secure {
+        Ok(if secure {
             let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
             let stream = self.tls.connect(socket, host).await;
             let stream = stream.map_err(|refused| UpstreamError::Unsent(std::io::Error::other(refused)))?;
             PeerStream::Secure(Box::new(stream))
         } else {
             PeerStream::Plain(socket)
-        };
+        })
+    }
+
+    async fn connect(&self, url: &str) -> Result<Sender, UpstreamError> {
+        let socket = self.dial(url).await?;
         let shaken = http1::Builder::new()
             .title_case_headers(true)
             .handshake(TokioIo::new(socket))

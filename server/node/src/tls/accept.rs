@@ -255,7 +255,8 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
         server.send_tls13_tickets = 0;
     }
     if port == Port::Clients {
-        server.alpn_protocols = vec![b"http/1.1".to_vec()];
+        // The first of these that a client offers counts: only gRPC, which offers nothing else, gets HTTP/2.
+        server.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
         return Ok(Configs {
             server: Arc::new(server),
             client: None,

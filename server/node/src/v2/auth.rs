@@ -19,7 +19,7 @@ use berth_store::{Access, Auth, Kind, ROOT, User, code};
 use http::{Extensions, HeaderMap, Method};
 use std::sync::Arc;
 
-pub(crate) use passwords::Passwords;
+pub(crate) use passwords::{MAX_PASSWORD_BYTES, Passwords};
 
 /// The common name of the certificate that a client proved to own; an extension of its requests. It is the name of a user
 /// if there are no other credentials.
@@ -195,6 +195,17 @@ pub(crate) async fn require_root(app: &App, credentials: RequestCredentials<'_>)
         Principal::User(user) if user.has(ROOT) => Ok(()),
         Principal::User(_) | Principal::Guest => Err(insufficient()),
     }
+}
+
+/// The user whose name and password the headers show; none while credentials do not count.
+pub(crate) async fn by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, Failure> {
+    let certified = None;
+    Ok(
+        match who(app, RequestCredentials { headers, certified }).await?.1 {
+            Principal::Guest => None,
+            Principal::User(user) => Some(user),
+        },
+    )
 }
 
 /// Whether only root may send a request to this path, beside those to users and roles: what changes the members, and what

@@ -82,17 +82,31 @@ pub(crate) enum FormError {
 
 /// What to account for before a form is read.
 pub(crate) fn expected_bytes(incoming: &Incoming) -> usize {
+    expected_within(incoming, MAX_FORM_BYTES)
+}
+
+/// The same for a body with another limit.
+pub(crate) fn expected_within(incoming: &Incoming, most: usize) -> usize {
     let announced = incoming
         .size_hint()
         .upper()
         .and_then(|upper| usize::try_from(upper).ok());
-    announced.unwrap_or(MAX_FORM_BYTES).min(MAX_FORM_BYTES)
+    announced.unwrap_or(most).min(most)
 }
 
 /// Reads a form. A body that comes in one piece is not copied.
-pub(crate) async fn read(mut incoming: Incoming, expects_continue: bool) -> Result<Bytes, FormError> {
+pub(crate) async fn read(incoming: Incoming, expects_continue: bool) -> Result<Bytes, FormError> {
+    read_within(incoming, expects_continue, MAX_FORM_BYTES).await
+}
+
+/// The same for a body with another limit.
+pub(crate) async fn read_within(
+    mut incoming: Incoming,
+    expects_continue: bool,
+    most: usize,
+) -> Result<Bytes, FormError> {
     let announced = incoming.size_hint().upper();
-    if announced.is_some_and(|bytes| bytes > MAX_FORM_BYTES as u64) {
+    if announced.is_some_and(|bytes| bytes > most as u64) {
         // A sender that waits for leave to send needs no body taken off its hands.
         if !expects_continue {
             throw_away(incoming);
@@ -103,7 +117,7 @@ pub(crate) async fn read(mut incoming: Incoming, expects_continue: bool) -> Resu
     let mut all = BytesMut::new();
     while let Some(data) = next(&mut incoming).await? {
         let length = first.len().max(all.len()) + data.len();
-        if length > MAX_FORM_BYTES {
+        if length > most {
             throw_away(incoming);
             return Err(FormError::TooLarge);
         }

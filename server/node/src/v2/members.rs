@@ -3,7 +3,7 @@
 mod request;
 mod syntax;
 
-pub(crate) use request::check_type;
+pub(crate) use request::{check_type, checked_urls};
 
 use crate::membership::{MembershipChange, Verdict};
 use crate::v2::App;

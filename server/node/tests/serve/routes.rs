@@ -28,7 +28,7 @@ fn every_route_answers_as_it_should() {
         (
             "GET /version",
             200,
-            "{\"etcdserver\":\"3.4.23\",\"etcdcluster\":\"3.4.0\"}",
+            "{\"etcdserver\":\"3.5.13\",\"etcdcluster\":\"3.5.0\"}",
         ),
         ("GET /health", 200, "{\"health\":\"true\"}"),
         ("GET /v2/machines", 200, "http://a:1, http://b:1"),

@@ -1,8 +1,8 @@
 //! The changes of users and roles, with etcd's words for what is refused. A refused change has no effect.
 
 use super::{
-    Auth, GUEST, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_HASH_BYTES, MAX_PATTERN_BYTES, Permissions, ROOT,
-    Role, User,
+    Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_HASH_BYTES, MAX_PATTERN_BYTES, Permissions, ROOT, Role,
+    User,
 };
 use crate::apply::{Applied, Store};
 use crate::error::{StoreError, code};
@@ -274,6 +274,7 @@ impl Auth {
         if !self.remove_role(name) {
             return missing(format!("Role {name} doesn't exist."));
         }
+        self.set_permissions(name, None);
         Ok((AuthOutcome::Done, 1))
     }
 
@@ -284,15 +285,7 @@ impl Auth {
         if !self.users.contains_key(ROOT) {
             return conflict("No root user available, please create one");
         }
-        let mut steps = 1;
-        if !self.roles.contains_key(GUEST) {
-            self.put_role(Role {
-                name: GUEST.to_owned(),
-                permissions: Permissions::everything(),
-            });
-            steps += 1;
-        }
-        self.enabled = true;
+        let steps = 1 + u64::from(self.switch_on());
         Ok((AuthOutcome::Done, steps))
     }
 }

@@ -72,32 +72,28 @@ pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
 pub(crate) fn read_change(from: &mut Reader<'_>) -> Result<AuthChange, CodecError> {
     Ok(match from.byte()? {
         CREATE_USER => AuthChange::CreateUser {
-            name: read_text(from)?,
-            hash: read_optional(from, read_text)?,
+            name: from.text()?,
+            hash: read_optional(from, |from| from.text())?,
             roles: read_list(from)?,
         },
         PUT_USER => AuthChange::PutUser {
-            name: read_text(from)?,
-            hash: read_optional(from, read_text)?,
+            name: from.text()?,
+            hash: read_optional(from, |from| from.text())?,
         },
         UPDATE_USER => AuthChange::UpdateUser {
-            name: read_text(from)?,
-            hash: read_optional(from, read_text)?,
+            name: from.text()?,
+            hash: read_optional(from, |from| from.text())?,
             grant: read_list(from)?,
             revoke: read_list(from)?,
         },
-        DELETE_USER => AuthChange::DeleteUser {
-            name: read_text(from)?,
-        },
+        DELETE_USER => AuthChange::DeleteUser { name: from.text()? },
         CREATE_ROLE => AuthChange::CreateRole(read_role(from)?),
         UPDATE_ROLE => AuthChange::UpdateRole {
-            name: read_text(from)?,
+            name: from.text()?,
             grant: read_optional(from, read_permissions)?,
             revoke: read_optional(from, read_permissions)?,
         },
-        DELETE_ROLE => AuthChange::DeleteRole {
-            name: read_text(from)?,
-        },
+        DELETE_ROLE => AuthChange::DeleteRole { name: from.text()? },
         ENABLE => AuthChange::Enable,
         DISABLE => AuthChange::Disable,
         tag => return Err(CodecError::Tag { tag }),
@@ -127,8 +123,8 @@ pub(crate) fn user_record(user: &User) -> Vec<u8> {
 
 pub(crate) fn read_user(from: &mut Reader<'_>) -> Result<User, CodecError> {
     Ok(User {
-        name: read_text(from)?,
-        hash: read_text(from)?,
+        name: from.text()?,
+        hash: from.text()?,
         roles: read_optional(from, read_list)?,
     })
 }
@@ -142,7 +138,7 @@ pub(crate) fn role_record(role: &Role) -> Vec<u8> {
 
 pub(crate) fn read_role(from: &mut Reader<'_>) -> Result<Role, CodecError> {
     Ok(Role {
-        name: read_text(from)?,
+        name: from.text()?,
         permissions: read_permissions(from)?,
     })
 }
@@ -167,11 +163,6 @@ fn read_permissions(from: &mut Reader<'_>) -> Result<Permissions, CodecError> {
 
 fn text(out: &mut Writer, text: &str) {
     out.bytes(text.as_bytes());
-}
-
-fn read_text(from: &mut Reader<'_>) -> Result<String, CodecError> {
-    let text = str::from_utf8(from.bytes()?).map_err(|_| CodecError::Text)?;
-    Ok(text.to_owned())
 }
 
 fn optional<T>(out: &mut Writer, value: Option<&T>, write: impl FnOnce(&mut Writer, &T)) {
@@ -203,7 +194,7 @@ fn read_list(from: &mut Reader<'_>) -> Result<Vec<String>, CodecError> {
     let length = from.number()?;
     let mut texts = Vec::new();
     for _ in 0..length {
-        texts.push(read_text(from)?);
+        texts.push(from.text()?);
     }
     Ok(texts)
 }

@@ -4,6 +4,7 @@ use super::{Command, Condition, Kind, MAX_COMMAND_BYTES, Put};
 use crate::auth::{read_change, write_change};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::transaction::{read_transaction, write_transaction};
+use crate::v3;
 
 /// Says how the rest is laid out. Another number is refused.
 const COMMAND_VERSION: u8 = 1;
@@ -41,6 +42,7 @@ impl Command {
             TAG_BUMP => Kind::Bump,
             TAG_AUTH => Kind::Auth(read_change(&mut from)?),
             TAG_TRANSACTION => Kind::Transaction(read_transaction(&mut from)?),
+            TAG_V3 => Kind::V3(v3::read_command(&mut from)?),
             tag => read_write(&mut from, tag)?,
         };
         from.end()?;
@@ -59,6 +61,7 @@ const TAG_TICK: u8 = 8;
 const TAG_BUMP: u8 = 9;
 const TAG_AUTH: u8 = 10;
 const TAG_TRANSACTION: u8 = 11;
+const TAG_V3: u8 = 12;
 
 const FLAG_DIR: u8 = 1;
 const FLAG_REFRESH: u8 = 2;
@@ -100,6 +103,10 @@ pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
         Kind::Transaction(transaction) => {
             out.byte(TAG_TRANSACTION);
             write_transaction(out, transaction);
+        }
+        Kind::V3(command) => {
+            out.byte(TAG_V3);
+            v3::write_command(out, command);
         }
     }
 }

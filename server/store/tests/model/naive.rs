@@ -238,8 +238,8 @@ impl Naive {
                 self.index += 1;
                 return Ok(Vec::new());
             }
-            // Users and roles have tests of their own.
-            Kind::Auth(_) => return Ok(Vec::new()),
+            // Users, roles and v3 have tests of their own.
+            Kind::Auth(_) | Kind::V3(_) => return Ok(Vec::new()),
             Kind::Transaction(_) => unreachable!("a transaction in a transaction"),
         };
         self.events.push(event.clone());

@@ -117,6 +117,11 @@ fn urls_of(document: &[u8]) -> Result<Vec<String>, String> {
             }
         }
     }
+    checked_urls(texts)
+}
+
+/// The URLs of a member as they are kept, sorted; or what is wrong with them.
+pub(crate) fn checked_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
     if texts.is_empty() {
         return Err("no valid URLs given".to_owned());
     }

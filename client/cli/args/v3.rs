@@ -1,0 +1,159 @@
+//! Flags of a store's v3 API. They have etcd's names and meanings.
+
+use std::time::Duration;
+
+use berth_node::{AutoCompaction, V3Limits};
+use berth_wire::duration::nanoseconds;
+use clap::Args;
+
+/// Limits and compaction.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct V3Flags {
+    /// Bytes of v3's keys, history and leases above which puts are refused; 0: 2 GiB, at most a quarter of the memory; -1: no limit
+    #[arg(
+        long,
+        env,
+        value_name = "N",
+        default_value_t = 0,
+        allow_negative_numbers = true,
+        help_heading = "Store"
+    )]
+    quota_backend_bytes: i64,
+    /// What --auto-compaction-retention counts: time, or revisions
+    #[arg(long, env, value_name = "MODE", default_value = "periodic", value_parser = ["periodic", "revision"], help_heading = "Store")]
+    auto_compaction_mode: String,
+    /// History that v3 keeps: a time such as 30m, a number of hours or revisions, or 0 for all. Without it: an hour, less when room is short
+    #[arg(long, env, value_name = "AMOUNT", help_heading = "Store")]
+    auto_compaction_retention: Option<String>,
+    /// Operations in a transaction of v3
+    #[arg(long, env, value_name = "N", default_value_t = 128, help_heading = "Store")]
+    max_txn_ops: usize,
+    /// Bytes of a write of v3; a member takes no more than 2 MiB whatever this says
+    #[arg(long, env, value_name = "N", default_value_t = 3 << 19, help_heading = "Store")]
+    max_request_bytes: usize,
+    /// How often a quiet watch of v3 is told the revision, if it asked for that
+    #[arg(
+        long,
+        alias = "experimental-watch-progress-notify-interval",
+        env,
+        value_name = "TIME",
+        default_value = "10m",
+        value_parser = time,
+        help_heading = "Store"
+    )]
+    watch_progress_notify_interval: Duration,
+}
+
+/// etcd tells no watch its progress more often.
+const LEAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+impl V3Flags {
+    /// The limits; 0 stands for the usual one, as in etcd's own files of settings.
+    pub(crate) fn limits(&self) -> V3Limits {
+        let usual = V3Limits::default();
+        if self.max_request_bytes > V3Limits::MAX_REQUEST_BYTES {
+            tracing::warn!(
+                most = V3Limits::MAX_REQUEST_BYTES,
+                "--max-request-bytes is above what a member can take; larger writes are refused"
+            );
+        }
+        V3Limits {
+            quota_bytes: match self.quota_backend_bytes {
+                0 => usual.quota_bytes,
+                bytes => u64::try_from(bytes).unwrap_or(u64::MAX),
+            },
+            request_bytes: match self.max_request_bytes {
+                0 => usual.request_bytes,
+                bytes => bytes.min(V3Limits::MAX_REQUEST_BYTES),
+            },
+            txn_ops: if self.max_txn_ops == 0 {
+                usual.txn_ops
+            } else {
+                self.max_txn_ops
+            },
+            progress_interval: match self.watch_progress_notify_interval {
+                Duration::ZERO => usual.progress_interval,
+                interval => interval.max(LEAST_PROGRESS_INTERVAL),
+            },
+        }
+    }
+
+    /// How much history is kept, or what is wrong with the flags for that.
+    pub(crate) fn auto_compaction(&self) -> Result<AutoCompaction, String> {
+        let Some(text) = self
+            .auto_compaction_retention
+            .as_deref()
+            .filter(|text| !text.is_empty())
+        else {
+            return Ok(AutoCompaction::Usual);
+        };
+        let wrong = |why| format!("--auto-compaction-retention {text:?}: {why}");
+        let counts_revisions = self.auto_compaction_mode == "revision";
+        let kept = match text.parse::<u64>() {
+            Ok(count) if counts_revisions && count > 0 => return Ok(AutoCompaction::Revisions(count)),
+            Ok(hours) => Duration::from_secs(hours.saturating_mul(3_600)),
+            Err(_) => time(text).map_err(wrong)?,
+        };
+        match kept {
+            Duration::ZERO => Ok(AutoCompaction::Never),
+            // etcd takes the nanoseconds for a number of revisions then, which in effect keeps all.
+            _ if counts_revisions => Ok(AutoCompaction::Never),
+            kept => Ok(AutoCompaction::Periodic(kept)),
+        }
+    }
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    let nanoseconds = nanoseconds(text).ok_or("it must be a time such as 30s, 10m or 1h")?;
+    Ok(Duration::from_nanos(nanoseconds.cast_unsigned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AutoCompaction, Duration, V3Flags, V3Limits};
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: V3Flags,
+    }
+
+    fn flags(line: &str) -> V3Flags {
+        Line::parse_from(format!("store {line}").split_whitespace()).flags
+    }
+
+    #[test]
+    fn the_retention_is_read_as_etcd_reads_it() {
+        let minutes = |count: u64| Ok(AutoCompaction::Periodic(Duration::from_secs(60 * count)));
+        for (line, wanted) in [
+            ("2", minutes(120)),
+            ("30m", minutes(30)),
+            ("0", Ok(AutoCompaction::Never)),
+            (
+                "1000 --auto-compaction-mode revision",
+                Ok(AutoCompaction::Revisions(1_000)),
+            ),
+        ] {
+            assert_eq!(
+                flags(&format!("--auto-compaction-retention {line}")).auto_compaction(),
+                wanted
+            );
+        }
+        assert_eq!(flags("").auto_compaction(), Ok(AutoCompaction::Usual));
+        let wrong = flags("--auto-compaction-retention soon")
+            .auto_compaction()
+            .unwrap_err();
+        assert!(wrong.contains("\"soon\": it must be a time"), "{wrong}");
+    }
+
+    #[test]
+    fn limits_that_etcd_starts_with_are_taken() {
+        assert_eq!(flags("").limits(), V3Limits::default());
+        let limits = flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits();
+        assert_eq!(
+            (limits.quota_bytes, limits.request_bytes),
+            (u64::MAX, V3Limits::MAX_REQUEST_BYTES)
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! Macros that make a message's struct, its protocol buffer and its JSON from one list of fields.
+
+/// Messages, each a list of `NUMBER name: kind,`. `as "Name"` behind a name is what JSON calls the field.
+macro_rules! messages {
+    ($($(#[$doc:meta])* $name:ident { $($fields:tt)* })*) => {
+        $(fields! { [$(#[$doc])* $name] [] $($fields)* })*
+    };
+}
+
+/// Takes one field after the other, and makes the message when none is left.
+macro_rules! fields {
+    ([$(#[$doc:meta])* $name:ident]
+     [$({ $tag:tt $field:ident $json:tt [$($prost:tt)*] [$type:ty] [$names:expr] })*]) => {
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, prost::Message)]
+        pub struct $name {
+            $(
+                #[doc = concat!("Field ", stringify!($tag), ".")]
+                #[prost($($prost)*, tag = $tag)]
+                pub $field: $type,
+            )*
+        }
+
+        impl $crate::json::Json for $name {
+            fn read(value: &serde_json::Value, _: &[&str]) -> Result<Self, String> {
+                let _object = $crate::json::object(value)?;
+                Ok($name { $($field: $crate::json::field(_object, json_name!($field $json), $names)?,)* })
+            }
+
+            fn write(&self, out: &mut String, _: &[&str]) {
+                out.push('{');
+                $($crate::json::write_field(out, json_name!($field $json), &self.$field, $names);)*
+                out.push('}');
+            }
+
+            fn is_left_out(&self) -> bool {
+                false
+            }
+        }
+    };
+    ($head:tt $done:tt $tag:tt $field:ident $(as $json:literal)?: $kind:tt, $($rest:tt)*) => {
+        kind! { $kind $head $done [$tag $field [$($json)?]] $($rest)* }
+    };
+}
+
+macro_rules! json_name {
+    ($field:ident []) => {
+        stringify!($field)
+    };
+    ($field:ident [$json:literal]) => {
+        $json
+    };
+}
+
+/// What a kind of field is to prost and to Rust, and the names of its values if it has any.
+macro_rules! kind {
+    (bool $($rest:tt)*) => { kind! { @ [bool] [bool] [&[]] $($rest)* } };
+    (int64 $($rest:tt)*) => { kind! { @ [int64] [i64] [&[]] $($rest)* } };
+    (uint64 $($rest:tt)*) => { kind! { @ [uint64] [u64] [&[]] $($rest)* } };
+    (uint32 $($rest:tt)*) => { kind! { @ [uint32] [u32] [&[]] $($rest)* } };
+    (string $($rest:tt)*) => { kind! { @ [string] [String] [&[]] $($rest)* } };
+    (bytes $($rest:tt)*) => { kind! { @ [bytes = "bytes"] [$crate::Bytes] [&[]] $($rest)* } };
+    ((optional int64) $($rest:tt)*) => { kind! { @ [int64, optional] [Option<i64>] [&[]] $($rest)* } };
+    ((optional bytes) $($rest:tt)*) => {
+        kind! { @ [bytes = "bytes", optional] [Option<$crate::Bytes>] [&[]] $($rest)* }
+    };
+    ((many string) $($rest:tt)*) => { kind! { @ [string, repeated] [Vec<String>] [&[]] $($rest)* } };
+    ((many bytes) $($rest:tt)*) => {
+        kind! { @ [bytes = "bytes", repeated] [Vec<$crate::Bytes>] [&[]] $($rest)* }
+    };
+    ((named $enum:ident) $($rest:tt)*) => { kind! { @ [int32] [i32] [$enum::NAMES] $($rest)* } };
+    ((many named $enum:ident) $($rest:tt)*) => {
+        kind! { @ [int32, repeated] [Vec<i32>] [$enum::NAMES] $($rest)* }
+    };
+    ((one $message:ident) $($rest:tt)*) => {
+        kind! { @ [message, optional] [Option<$message>] [&[]] $($rest)* }
+    };
+    ((boxed $message:ident) $($rest:tt)*) => {
+        kind! { @ [message, optional, boxed] [Option<Box<$message>>] [&[]] $($rest)* }
+    };
+    ((many $message:ident) $($rest:tt)*) => {
+        kind! { @ [message, repeated] [Vec<$message>] [&[]] $($rest)* }
+    };
+    (@ $prost:tt $type:tt $names:tt $head:tt [$($done:tt)*] [$($field:tt)*] $($rest:tt)*) => {
+        fields! { $head [$($done)* { $($field)* $prost $type $names }] $($rest)* }
+    };
+}
+
+/// Enumerations, whose values count from 0. Messages hold them as numbers, since a client may send any.
+macro_rules! enumerations {
+    ($($(#[$doc:meta])* $name:ident { $($value:ident $text:literal),* })*) => {
+        $(
+            $(#[$doc])*
+            #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+            pub enum $name {
+                $(#[doc = concat!("`", $text, "`.")] $value,)*
+            }
+
+            impl $name {
+                const NAMES: &[&str] = &[$($text),*];
+
+                /// The value with this number.
+                pub fn of(number: i32) -> Option<$name> {
+                    [$($name::$value),*].get(usize::try_from(number).ok()?).copied()
+                }
+            }
+        )*
+    };
+}

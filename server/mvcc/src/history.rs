@@ -1,0 +1,171 @@
+//! Every change since the last compaction, and the keys as they were at any revision among them.
+
+use crate::span::{Live, Span};
+use crate::version::Version;
+use berth_etcd3::watch::{Event, EventType};
+use imbl::Vector;
+
+/// A mark is kept after as many changes as there are keys, and no sooner than after this many. So an old read undoes no more
+/// changes than a list of everything has keys.
+const MIN_MARK_DISTANCE: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
+
+/// What one revision did to one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The key afterwards; a tombstone if it was deleted.
+    pub version: Version,
+    /// The key before; none if it was not there, or if a compaction took it.
+    pub previous: Option<Version>,
+}
+
+impl Change {
+    /// As a watcher sees it.
+    pub fn event(&self, with_previous: bool) -> Event {
+        let kind = if self.version.is_tombstone() {
+            EventType::Delete
+        } else {
+            EventType::Put
+        };
+        Event {
+            kind: kind as i32,
+            kv: Some(self.version.message()),
+            prev_kv: self
+                .previous
+                .as_ref()
+                .filter(|_| with_previous)
+                .map(Version::message),
+        }
+    }
+
+    /// Bytes that only the history holds because of it.
+    fn held_bytes(&self) -> u64 {
+        let tombstone = Some(&self.version).filter(|version| version.is_tombstone());
+        self.previous.iter().chain(tombstone).map(Version::bytes).sum()
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Slot {
+    change: Change,
+    /// `held_bytes` of all changes that ever were, up to this one: a compaction knows what it frees without a sweep.
+    held: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    slots: Vector<Slot>,
+    /// The keys at some revisions, oldest first.
+    marks: Vector<(i64, Live)>,
+    since_mark: usize,
+    held: u64,
+    /// What of `held` compactions have freed.
+    freed: u64,
+}
+
+impl History {
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Bytes that a compaction at the newest revision would free.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.held - self.freed
+    }
+
+    /// Those that a compaction at `revision` would leave.
+    pub(crate) fn bytes_after(&self, revision: i64) -> u64 {
+        self.held - self.held_through(revision)
+    }
+
+    fn held_through(&self, revision: i64) -> u64 {
+        let last = self.place(revision.saturating_add(1)).checked_sub(1);
+        last.map_or(self.freed, |last| self.slots[last].held.max(self.freed))
+    }
+
+    pub(crate) fn push(&mut self, change: Change) {
+        self.held += change.held_bytes();
+        self.since_mark += 1;
+        self.slots.push_back(Slot {
+            change,
+            held: self.held,
+        });
+    }
+
+    /// A revision is complete, and left these keys.
+    pub(crate) fn seal(&mut self, revision: i64, live: &Live) {
+        if self.since_mark >= live.len().max(MIN_MARK_DISTANCE) {
+            self.since_mark = 0;
+            self.marks.push_back((revision, live.clone()));
+        }
+    }
+
+    /// The place of the first change at or after a revision.
+    pub(crate) fn place(&self, revision: i64) -> usize {
+        partition(&self.slots, |slot| slot.change.version.modified() < revision)
+    }
+
+    /// The changes from a revision on.
+    pub(crate) fn since(&self, revision: i64) -> impl Iterator<Item = &Change> {
+        (self.place(revision)..self.slots.len()).map(|place| &self.slots[place].change)
+    }
+
+    /// All changes, for as long as the caller likes.
+    pub(crate) fn all(&self) -> impl Iterator<Item = Change> + use<> {
+        self.slots.clone().into_iter().map(|slot| slot.change)
+    }
+
+    /// The nearest state at or after a revision, and the places of the changes that lie between.
+    fn way_back<'a>(&'a self, revision: i64, live: &'a Live) -> (&'a Live, std::ops::Range<usize>) {
+        let first = self.place(revision.saturating_add(1));
+        match self.marks.get(partition(&self.marks, |(at, _)| *at < revision)) {
+            Some((at, marked)) => (marked, first..self.place(at + 1)),
+            None => (live, first..self.slots.len()),
+        }
+    }
+
+    /// How many changes an old read looks at.
+    pub(crate) fn distance(&self, revision: i64, live: &Live) -> usize {
+        self.way_back(revision, live).1.len()
+    }
+
+    /// Keys that within the span are as they were at a revision which is not compacted.
+    pub(crate) fn rewind(&self, revision: i64, live: &Live, span: Span<'_>) -> Live {
+        let (later, between) = self.way_back(revision, live);
+        let mut keys = later.clone();
+        let mut slots = self.slots.focus();
+        for place in between.rev() {
+            let Change { version, previous } = &slots.index(place).change;
+            if span.contains(version.key()) {
+                match previous {
+                    Some(previous) => keys.insert(previous.shared_key(), previous.clone()),
+                    None => keys.remove(version.key()),
+                };
+            }
+        }
+        keys
+    }
+
+    /// Forgets what lies before a revision. Its own changes stay for watches that begin there, but not what they replaced.
+    pub(crate) fn compact(&mut self, revision: i64) {
+        self.freed = self.held_through(revision);
+        self.slots = self.slots.skip(self.place(revision));
+        for place in 0..self.place(revision + 1) {
+            self.slots[place].change.previous = None;
+        }
+        self.marks = self.marks.skip(partition(&self.marks, |(at, _)| *at < revision));
+    }
+}
+
+/// The place of the first item for which `is_before` is false.
+fn partition<T: Clone>(items: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
+    let (mut low, mut high) = (0, items.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        if is_before(&items[middle]) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
+}

@@ -1,0 +1,231 @@
+//! The state, and the two changes that all writes are made of.
+
+use crate::history::{Change, History};
+use crate::lease::Leases;
+use crate::span::{Live, Span};
+use crate::version::{Version, mix};
+use berth_etcd3::Error;
+use std::fmt;
+
+/// The revision of a store that nobody has written to.
+pub(crate) const FIRST_REVISION: i64 = 1;
+
+/// Keys, their history and their leases at one point of the log. A clone is cheap.
+#[derive(Clone)]
+pub struct Keyspace {
+    pub(crate) live: Live,
+    pub(crate) history: History,
+    pub(crate) leases: Leases,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+    pub(crate) counts: Counts,
+    live_bytes: u64,
+    /// The sum of the digests of all live versions.
+    live_digest: u64,
+}
+
+/// Writes since this member last loaded a snapshot. Only metrics show them; members may differ.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    /// Keys written.
+    pub puts: u64,
+    /// Delete operations.
+    pub deletes: u64,
+    /// Transactions, a lone put or delete included.
+    pub txns: u64,
+    /// Leases whose time was over.
+    pub expired_leases: u64,
+}
+
+/// The versions that make up a state; see [`Keyspace::stored`].
+pub struct Versions(Box<dyn Iterator<Item = Version> + Send + Sync>);
+
+impl Iterator for Versions {
+    type Item = Version;
+
+    fn next(&mut self) -> Option<Version> {
+        self.0.next()
+    }
+}
+
+impl fmt::Debug for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Versions")
+    }
+}
+
+impl Default for Keyspace {
+    fn default() -> Keyspace {
+        Keyspace {
+            live: Live::new(),
+            history: History::default(),
+            leases: Leases::default(),
+            revision: FIRST_REVISION,
+            compacted: 0,
+            counts: Counts::default(),
+            live_bytes: 0,
+            live_digest: 0,
+        }
+    }
+}
+
+impl Keyspace {
+    /// The revision of the last change.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// The oldest revision that can be read and watched; 0 before the first compaction.
+    pub fn compacted(&self) -> i64 {
+        self.compacted
+    }
+
+    /// Whether it is as in a new store.
+    pub fn is_untouched(&self) -> bool {
+        self.revision == FIRST_REVISION && self.compacted == 0 && self.grants() == 0
+    }
+
+    /// How many keys there are.
+    pub fn key_count(&self) -> usize {
+        self.live.len()
+    }
+
+    /// The newest version of a key.
+    pub fn get(&self, key: &[u8]) -> Option<&Version> {
+        self.live.get(key)
+    }
+
+    /// The newest versions of the keys in a span, in their order.
+    pub fn within<'a>(&'a self, span: Span<'a>) -> impl Iterator<Item = &'a Version> {
+        span.within(&self.live)
+    }
+
+    /// The changes from a revision on, as far as they are not compacted.
+    pub fn changes_since(&self, revision: i64) -> impl Iterator<Item = &Change> {
+        self.history.since(revision)
+    }
+
+    /// What counts towards the quota, in bytes: about what keys, history and leases take of the memory.
+    pub fn bytes(&self) -> u64 {
+        self.live_bytes + self.history.bytes() + self.leases.bytes()
+    }
+
+    /// The part of [`Keyspace::bytes`] that is history after a compaction at this revision.
+    pub fn history_bytes_after(&self, revision: i64) -> u64 {
+        self.history.bytes_after(revision)
+    }
+
+    /// Counters of writes.
+    pub fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// Equal for equal states, and different, all but certainly, for different keys, leases or lengths of the history.
+    pub fn digest(&self) -> u64 {
+        let revisions = [self.revision, self.compacted].map(i64::cast_unsigned);
+        let sizes = [self.history.len() as u64, self.bytes(), self.leases.digest()];
+        revisions.into_iter().chain(sizes).fold(self.live_digest, mix)
+    }
+
+    /// All that a [`crate::Builder`] needs of keys: those older than the compaction in the order of keys, then the history. Takes
+    /// about as long as a list of everything.
+    pub fn stored(&self) -> Versions {
+        let compacted = self.compacted;
+        let base = match compacted {
+            0 => Live::new(),
+            _ => self.history.rewind(compacted, &self.live, Span::new(b"", b"\0")),
+        };
+        let base = base.into_iter().map(|(_, version)| version);
+        let history = self.history.all().map(|change| change.version);
+        Versions(Box::new(
+            base.filter(move |version| version.modified() < compacted)
+                .chain(history),
+        ))
+    }
+
+    /// The same versions, all in the order of their revisions, as etcd stores them.
+    pub fn versions(&self) -> impl Iterator<Item = Version> + use<> {
+        let mut stored = self.stored().peekable();
+        let is_old = |version: &Version| version.modified() < self.compacted;
+        let mut old: Vec<Version> = std::iter::from_fn(|| stored.next_if(is_old)).collect();
+        old.sort_unstable_by_key(|version| (version.modified(), version.order()));
+        old.into_iter().chain(stored)
+    }
+
+    /// Forgets the history before a revision.
+    pub fn compact(&mut self, revision: i64) -> Result<(), Error> {
+        if revision <= self.compacted {
+            return Err(Error::Compacted);
+        }
+        if revision > self.revision {
+            return Err(Error::FutureRevision);
+        }
+        self.compacted = revision;
+        self.history.compact(revision);
+        Ok(())
+    }
+
+    /// Makes a version the newest of its key, and gives the one that was. The history does not hear of it.
+    pub(crate) fn place(&mut self, version: &Version) -> Option<Version> {
+        let previous = if version.is_tombstone() {
+            self.live.remove(version.key())
+        } else {
+            self.live_bytes += version.bytes();
+            self.live_digest = self.live_digest.wrapping_add(version.digest());
+            self.live.insert(version.shared_key(), version.clone())
+        };
+        if let Some(previous) = &previous {
+            self.live_bytes -= previous.bytes();
+            self.live_digest = self.live_digest.wrapping_sub(previous.digest());
+        }
+        previous
+    }
+
+    /// Makes a version of the revision that is being written a part of the state.
+    pub(crate) fn record(&mut self, version: Version) -> Option<Version> {
+        let previous = self.place(&version);
+        self.leases
+            .moved(&version, previous.as_ref().map_or(0, Version::lease));
+        self.revision = version.modified();
+        self.history.push(Change {
+            version,
+            previous: previous.clone(),
+        });
+        previous
+    }
+
+    /// Runs writes that share one revision; there is no new revision if they change nothing.
+    pub(crate) fn step<T>(&mut self, write: impl FnOnce(&mut Keyspace, &mut Step) -> T) -> T {
+        let mut step = Step {
+            revision: self.revision + 1,
+            changes: 0,
+        };
+        let written = write(self, &mut step);
+        self.history.seal(self.revision, &self.live);
+        written
+    }
+}
+
+/// The revision that is being written.
+pub(crate) struct Step {
+    pub(crate) revision: i64,
+    changes: u32,
+}
+
+impl Step {
+    /// The place of the next change in it.
+    pub(crate) fn next_order(&mut self) -> u32 {
+        self.changes += 1;
+        self.changes - 1
+    }
+}
+
+impl fmt::Debug for Keyspace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keyspace")
+            .field("revision", &self.revision)
+            .field("compacted", &self.compacted)
+            .field("keys", &self.live.len())
+            .finish_non_exhaustive()
+    }
+}

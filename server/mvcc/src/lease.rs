@@ -1,0 +1,144 @@
+//! Leases and the keys that hang on them. When a lease ends is not replicated: the leader keeps that time.
+
+use crate::keyspace::Keyspace;
+use crate::version::{Version, mix};
+use berth_etcd3::Error;
+use imbl::{OrdMap, OrdSet};
+use std::sync::Arc;
+
+/// The longest time to live that etcd grants: 285 years.
+pub const MAX_LEASE_SECONDS: i64 = 9_000_000_000;
+
+/// What a lease counts towards the quota.
+const LEASE_BYTES: u64 = 200;
+
+/// A lease.
+#[derive(Clone, Debug)]
+pub struct Lease {
+    /// Seconds that it lives after each renewal.
+    pub ttl: i64,
+    /// The number of its grant. It tells this lease from an earlier one with the same id.
+    pub serial: u64,
+    keys: OrdSet<Arc<[u8]>>,
+}
+
+impl Lease {
+    /// The keys that end with it, in their order.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|key| &**key)
+    }
+
+    fn digest(&self, id: i64) -> u64 {
+        mix(mix(self.serial, id.cast_unsigned()), self.ttl.cast_unsigned())
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Leases {
+    by_id: OrdMap<i64, Lease>,
+    pub(crate) grants: u64,
+    /// The sum of the digests of all leases.
+    sum: u64,
+}
+
+impl Leases {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.by_id.len() as u64 * LEASE_BYTES
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        mix(self.sum, self.grants)
+    }
+
+    /// False if there is one with this id.
+    pub(crate) fn add(&mut self, id: i64, ttl: i64, serial: u64) -> bool {
+        if self.by_id.contains_key(&id) {
+            return false;
+        }
+        let keys = OrdSet::new();
+        let lease = Lease { ttl, serial, keys };
+        self.grants = self.grants.max(serial);
+        self.sum = self.sum.wrapping_add(lease.digest(id));
+        self.by_id.insert(id, lease);
+        true
+    }
+
+    /// A key that hung on the lease `from` has this version now.
+    pub(crate) fn moved(&mut self, version: &Version, from: i64) {
+        if from == version.lease() {
+            return;
+        }
+        if let Some(lease) = self.get_mut(from) {
+            lease.keys.remove(version.key());
+        }
+        if let Some(lease) = self.get_mut(version.lease()) {
+            lease.keys.insert(version.shared_key());
+        }
+    }
+
+    fn get_mut(&mut self, id: i64) -> Option<&mut Lease> {
+        (id != 0).then(|| self.by_id.get_mut(&id)).flatten()
+    }
+}
+
+impl Keyspace {
+    /// A lease by its id.
+    pub fn lease(&self, id: i64) -> Option<&Lease> {
+        self.leases.by_id.get(&id)
+    }
+
+    /// All leases, in the order of their ids.
+    pub fn leases(&self) -> impl Iterator<Item = (i64, &Lease)> {
+        self.leases_after(None)
+    }
+
+    /// Those behind an id.
+    pub fn leases_after(&self, id: Option<i64>) -> impl Iterator<Item = (i64, &Lease)> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let leases = self
+            .leases
+            .by_id
+            .range((id.map_or(Unbounded, Excluded), Unbounded));
+        leases.map(|(id, lease)| (*id, lease))
+    }
+
+    /// How many leases were ever granted.
+    pub fn grants(&self) -> u64 {
+        self.leases.grants
+    }
+
+    /// Makes a lease. That is no new revision.
+    pub fn grant(&mut self, id: i64, ttl: i64) -> Result<(), Error> {
+        if id == 0 {
+            return Err(Error::LeaseNotFound);
+        }
+        if ttl > MAX_LEASE_SECONDS {
+            return Err(Error::LeaseTtlTooLarge);
+        }
+        let is_new = self.leases.add(id, ttl.max(1), self.leases.grants + 1);
+        is_new.then_some(()).ok_or(Error::LeaseExists)
+    }
+
+    /// Ends a lease, and deletes its keys in one revision.
+    pub fn revoke(&mut self, id: i64) -> Result<(), Error> {
+        let lease = self.leases.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
+        self.leases.sum = self.leases.sum.wrapping_sub(lease.digest(id));
+        self.step(|keyspace, step| {
+            for key in &lease.keys {
+                keyspace.record(Version::tombstone(
+                    Arc::clone(key),
+                    step.revision,
+                    step.next_order(),
+                ));
+            }
+        });
+        Ok(())
+    }
+
+    /// The same for a lease whose time is over, unless its id belongs to a later one by now.
+    pub fn expire(&mut self, id: i64, serial: u64) {
+        if self.lease(id).is_some_and(|lease| lease.serial == serial) && self.revoke(id).is_ok() {
+            self.counts.expired_leases += 1;
+        }
+    }
+}

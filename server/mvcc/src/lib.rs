@@ -1,0 +1,28 @@
+//! The keyspace of etcd's v3 API as a pure state machine: revisions, transactions, leases, watches.
+//!
+//! The newest version of each key is in an ordered map, and every change since the last compaction is in a list. Old reads,
+//! watches, compaction and snapshots are all views of that list. Both are persistent, so a clone is cheap and never changes.
+
+#![forbid(unsafe_code)]
+
+mod builder;
+mod check;
+mod history;
+mod keyspace;
+mod lease;
+mod range;
+mod span;
+mod txn;
+mod version;
+mod watch;
+
+pub use builder::{Builder, Invalid};
+pub use check::{check_range, check_txn};
+pub use history::Change;
+pub use keyspace::{Counts, Keyspace, Versions};
+pub use lease::{Lease, MAX_LEASE_SECONDS};
+pub use range::Found;
+pub use span::Span;
+pub use txn::{Answer, Outcome};
+pub use version::Version;
+pub use watch::{Batch, Interest, Overtaken, WatchSlot, Watches};

@@ -1,0 +1,185 @@
+//! Reading a range of keys, as they are or as they were.
+
+use crate::keyspace::Keyspace;
+use crate::span::{Live, Span};
+use crate::version::Version;
+use berth_etcd3::kv::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use berth_etcd3::{Bytes, Error, ResponseHeader};
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+/// Keys taken out of the map at a time. A list of any length holds no more.
+const KEYS_AT_A_TIME: usize = 256;
+
+/// A read of more keys, or one that undoes more changes, takes longer than other requests should wait.
+const SHORT: usize = 1_000;
+
+/// What a range found. It iterates over the keys of the answer, and a clone does so once more.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// How many keys lie in the range, whatever the limit and the filters are.
+    pub count: i64,
+    /// Whether the limit kept some back.
+    pub more: bool,
+    keys_only: bool,
+    ready: VecDeque<Version>,
+    rest: Option<Rest>,
+}
+
+/// The keys that are still in the map.
+#[derive(Clone, Debug)]
+struct Rest {
+    live: Live,
+    after: Bytes,
+    left: usize,
+}
+
+impl Iterator for Found {
+    type Item = KeyValue;
+
+    fn next(&mut self) -> Option<KeyValue> {
+        if self.ready.is_empty()
+            && let Some(rest) = &mut self.rest
+        {
+            let behind = (Bound::Excluded(&rest.after[..]), Bound::Unbounded);
+            let next = rest
+                .live
+                .range::<_, [u8]>(behind)
+                .take(rest.left.min(KEYS_AT_A_TIME));
+            self.ready.extend(next.map(|(_, version)| version.clone()));
+            rest.left -= self.ready.len();
+            rest.after = Bytes::copy_from_slice(self.ready.back()?.key());
+        }
+        let version = self.ready.pop_front()?;
+        Some(if self.keys_only {
+            version.message_without_value()
+        } else {
+            version.message()
+        })
+    }
+}
+
+impl Found {
+    /// Whether it has given all keys.
+    pub fn is_drained(&self) -> bool {
+        self.ready.is_empty() && self.rest.as_ref().is_none_or(|rest| rest.left == 0)
+    }
+
+    /// The whole answer.
+    pub fn response(self, header: ResponseHeader) -> RangeResponse {
+        RangeResponse {
+            header: Some(header),
+            more: self.more,
+            count: self.count,
+            kvs: self.collect(),
+        }
+    }
+}
+
+impl Keyspace {
+    /// Whether a revision can be read; 0 and less stand for the newest.
+    pub fn check_revision(&self, revision: i64) -> Result<(), Error> {
+        if revision > self.revision {
+            Err(Error::FutureRevision)
+        } else if revision > 0 && revision < self.compacted {
+            Err(Error::Compacted)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a span has few keys.
+    pub fn has_few(&self, span: Span<'_>) -> bool {
+        span.end.is_empty() || span.within(&self.live).nth(SHORT).is_none()
+    }
+
+    /// Whether a range is read in some microseconds.
+    pub fn is_short(&self, range: &RangeRequest) -> bool {
+        let is_near = || self.history.distance(range.revision, &self.live) <= SHORT;
+        (range.revision <= 0 || is_near()) && self.has_few(Span::new(&range.key, &range.range_end))
+    }
+
+    /// Reads a range that [`crate::check_range`] has passed.
+    pub fn range(&self, range: &RangeRequest) -> Result<Found, Error> {
+        self.check_revision(range.revision)?;
+        let span = Span::new(&range.key, &range.range_end);
+        let live = if range.revision <= 0 || range.revision == self.revision {
+            Cow::Borrowed(&self.live)
+        } else {
+            Cow::Owned(self.history.rewind(range.revision, &self.live, span))
+        };
+        let count = span.within(&live).count();
+        let mut found = Found {
+            count: i64::try_from(count).unwrap_or(i64::MAX),
+            keys_only: range.keys_only,
+            ..Found::default()
+        };
+        if range.count_only {
+            return Ok(found);
+        }
+        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
+        let limit = limit.unwrap_or(usize::MAX);
+        if is_plain(range) {
+            let wanted = count.min(limit);
+            found.more = count > limit;
+            found.ready = span
+                .within(&live)
+                .take(wanted.min(KEYS_AT_A_TIME))
+                .cloned()
+                .collect();
+            if let Some(last) = found.ready.back().filter(|_| wanted > KEYS_AT_A_TIME) {
+                found.rest = Some(Rest {
+                    after: Bytes::copy_from_slice(last.key()),
+                    left: wanted - KEYS_AT_A_TIME,
+                    live: live.into_owned(),
+                });
+            }
+        } else {
+            let mut versions: Vec<&Version> = span.within(&live).filter(|each| passes(range, each)).collect();
+            versions.sort_by(|a, b| order(range, a, b));
+            found.more = versions.len() > limit;
+            found.ready = versions.into_iter().take(limit).cloned().collect();
+        }
+        Ok(found)
+    }
+}
+
+/// Whether it wants all keys, in their order.
+fn is_plain(range: &RangeRequest) -> bool {
+    let filters = [
+        range.min_mod_revision,
+        range.max_mod_revision,
+        range.min_create_revision,
+        range.max_create_revision,
+    ];
+    filters == [0; 4]
+        && range.sort_target == SortTarget::Key as i32
+        && range.sort_order != SortOrder::Descend as i32
+}
+
+fn passes(range: &RangeRequest, version: &Version) -> bool {
+    let between = |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
+    between(version.modified(), range.min_mod_revision, range.max_mod_revision)
+        && between(
+            version.created(),
+            range.min_create_revision,
+            range.max_create_revision,
+        )
+}
+
+fn order(range: &RangeRequest, a: &Version, b: &Version) -> Ordering {
+    let upwards = match SortTarget::of(range.sort_target) {
+        Some(SortTarget::Key) | None => a.key().cmp(b.key()),
+        Some(SortTarget::Version) => a.number().cmp(&b.number()),
+        Some(SortTarget::Create) => a.created().cmp(&b.created()),
+        Some(SortTarget::Mod) => a.modified().cmp(&b.modified()),
+        Some(SortTarget::Value) => a.value().cmp(b.value()),
+    };
+    if range.sort_order == SortOrder::Descend as i32 {
+        upwards.reverse()
+    } else {
+        upwards
+    }
+}

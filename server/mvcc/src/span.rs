@@ -1,0 +1,58 @@
+//! The keys that a `key` and a `range_end` stand for.
+
+use crate::version::Version;
+use imbl::OrdMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The newest version of each key that is there.
+pub(crate) type Live = OrdMap<Arc<[u8]>, Version>;
+
+/// One key if `end` is empty, all from the key on if it is `\0`, else those from the key up to but without `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span<'a> {
+    /// The first key.
+    pub key: &'a [u8],
+    /// `range_end`.
+    pub end: &'a [u8],
+}
+
+impl<'a> Span<'a> {
+    /// That of a request.
+    pub fn new(key: &'a [u8], end: &'a [u8]) -> Span<'a> {
+        Span { key, end }
+    }
+
+    /// Where it ends.
+    pub fn upper(self) -> Bound<&'a [u8]> {
+        match self.end {
+            [] => Bound::Included(self.key),
+            [0] => Bound::Unbounded,
+            end => Bound::Excluded(end),
+        }
+    }
+
+    /// Whether no key can be in it.
+    pub fn is_empty(self) -> bool {
+        !self.contains(self.key)
+    }
+
+    /// Whether a key is in it.
+    pub fn contains(self, key: &[u8]) -> bool {
+        match self.end {
+            [] => key == self.key,
+            [0] => key >= self.key,
+            end => key >= self.key && key < end,
+        }
+    }
+
+    /// Its versions, in the order of keys.
+    pub(crate) fn within<'l>(self, live: &'l Live) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
+        let is_one = self.end.is_empty();
+        let one = is_one.then(|| live.get(self.key)).flatten();
+        let many = (!is_one && !self.is_empty())
+            .then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper())));
+        one.into_iter()
+            .chain(many.into_iter().flatten().map(|(_, version)| version))
+    }
+}

@@ -1,0 +1,390 @@
+//! The keyspace against a model that keeps a whole copy of the keys for every revision.
+
+use berth_etcd3::kv::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, Operation, PutRequest, RangeRequest,
+    RequestOp, SortOrder, SortTarget, TxnRequest,
+};
+use berth_etcd3::{Bytes, Error};
+use berth_mvcc::{Builder, Interest, Keyspace, Overtaken, WatchSlot, Watches, check_txn};
+use fastrand::Rng;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+type Keys = BTreeMap<Bytes, KeyValue>;
+
+#[derive(Clone)]
+struct Model {
+    /// By revision; the first two are empty.
+    states: Vec<Keys>,
+    /// Each change: the key afterwards, and before.
+    events: Vec<(KeyValue, Option<KeyValue>)>,
+    leases: BTreeSet<i64>,
+    compacted: i64,
+}
+
+fn within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
+    key == first && end.is_empty() || key >= first && (end == b"\0" || key < end)
+}
+
+impl Model {
+    fn revision(&self) -> i64 {
+        i64::try_from(self.states.len()).expect("few") - 1
+    }
+
+    fn at(&self, revision: i64) -> &Keys {
+        &self.states[usize::try_from(revision).expect("not negative")]
+    }
+
+    fn change(&mut self, keys: &mut Keys, after: KeyValue) {
+        let before = match after.version {
+            0 => keys.remove(&after.key),
+            _ => keys.insert(after.key.clone(), after.clone()),
+        };
+        self.events.push((after, before));
+    }
+
+    fn delete(&mut self, keys: &mut Keys, is_meant: impl Fn(&KeyValue) -> bool) {
+        for gone in keys.clone().into_values().filter(is_meant) {
+            let tombstone = KeyValue {
+                key: gone.key,
+                mod_revision: self.revision() + 1,
+                ..KeyValue::default()
+            };
+            self.change(keys, tombstone);
+        }
+    }
+
+    /// Writes on a copy, which becomes the next revision if all went well and something has changed.
+    fn step(&mut self, write: impl FnOnce(&mut Model, &mut Keys) -> Result<(), Error>) -> Result<(), Error> {
+        let (mut keys, events) = (self.at(self.revision()).clone(), self.events.len());
+        write(self, &mut keys).inspect_err(|_| self.events.truncate(events))?;
+        if self.events.len() > events {
+            self.states.push(keys);
+        }
+        Ok(())
+    }
+
+    fn txn(&mut self, txn: &TxnRequest, keys: &mut Keys) -> Result<(), Error> {
+        let holds = |compare: &Compare| {
+            let before = self.at(self.revision()).get(&compare.key);
+            before.map_or(0, |kv| kv.version) > compare.version.expect("a version")
+        };
+        let list = if txn.compare.iter().all(holds) {
+            &txn.success
+        } else {
+            &txn.failure
+        };
+        for operation in list.iter().filter_map(RequestOp::operation) {
+            match operation {
+                Operation::Put(put) if put.lease != 0 && !self.leases.contains(&put.lease) => {
+                    return Err(Error::LeaseNotFound);
+                }
+                Operation::Put(put) => {
+                    let (old, next) = (keys.get(&put.key), self.revision() + 1);
+                    let after = KeyValue {
+                        key: put.key.clone(),
+                        create_revision: old.map_or(next, |old| old.create_revision),
+                        mod_revision: next,
+                        version: old.map_or(1, |old| old.version + 1),
+                        value: put.value.clone(),
+                        lease: put.lease,
+                    };
+                    self.change(keys, after);
+                }
+                Operation::Delete(delete) => {
+                    self.delete(keys, |kv| within(&kv.key, &delete.key, &delete.range_end))
+                }
+                Operation::Txn(nested) => self.txn(nested, keys)?,
+                Operation::Range(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key(rng: &mut Rng) -> Bytes {
+    (0..rng.usize(1..4)).map(|_| rng.u8(b'a'..b'd')).collect()
+}
+
+fn span(rng: &mut Rng) -> (Bytes, Bytes) {
+    let first = key(rng);
+    let end = match rng.u8(..4) {
+        0 => Bytes::new(),
+        1 => berth_etcd3::kv::prefix_end(&first),
+        2 => Bytes::from_static(b"\0"),
+        _ => key(rng),
+    };
+    (first, end)
+}
+
+fn random_txn(rng: &mut Rng) -> TxnRequest {
+    let list = |rng: &mut Rng| -> Vec<RequestOp> {
+        let operations = (0..rng.usize(..4)).map(|_| match rng.u8(..12) {
+            0 => random_txn(rng).into(),
+            1 => {
+                let (key, range_end) = span(rng);
+                DeleteRangeRequest {
+                    key,
+                    range_end,
+                    prev_kv: false,
+                }
+                .into()
+            }
+            _ => PutRequest {
+                key: key(rng),
+                value: key(rng),
+                lease: rng.i64(-8..3).max(0),
+                ..PutRequest::default()
+            }
+            .into(),
+        });
+        operations.collect()
+    };
+    let compare = Compare {
+        result: CompareResult::Greater as i32,
+        target: CompareTarget::Version as i32,
+        key: key(rng),
+        version: Some(rng.i64(..3).max(0)),
+        ..Compare::default()
+    };
+    TxnRequest {
+        compare: vec![compare],
+        success: list(rng),
+        failure: list(rng),
+    }
+}
+
+fn write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
+    let lease = rng.i64(1..3);
+    match rng.u8(..100) {
+        0 => {
+            let revision = rng.i64(model.compacted..=model.revision());
+            assert_eq!(keyspace.compact(revision).is_ok(), revision > model.compacted);
+            model.compacted = revision;
+        }
+        1..8 => assert_eq!(keyspace.grant(lease, 5).is_ok(), model.leases.insert(lease)),
+        8..11 => {
+            assert_eq!(keyspace.revoke(lease).is_ok(), model.leases.remove(&lease));
+            let ended = model.step(|model, keys| {
+                model.delete(keys, |kv| kv.lease == lease);
+                Ok(())
+            });
+            assert_eq!(ended, Ok(()));
+        }
+        _ => {
+            let txn = random_txn(rng);
+            if check_txn(&txn, 128).is_ok() {
+                let wanted = model.step(|model, keys| model.txn(&txn, keys));
+                assert_eq!(keyspace.txn(&txn).map(drop), wanted);
+            }
+        }
+    }
+    assert_eq!(keyspace.revision(), model.revision());
+}
+
+fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
+    let (key, range_end) = span(rng);
+    let by_age = rng.bool();
+    let range = RangeRequest {
+        revision: rng.i64((model.compacted - 1).max(1)..model.revision() + 2),
+        limit: rng.i64(0..5),
+        sort_order: if by_age {
+            SortOrder::Descend
+        } else {
+            SortOrder::None
+        } as i32,
+        sort_target: if by_age { SortTarget::Mod } else { SortTarget::Key } as i32,
+        key,
+        range_end,
+        ..RangeRequest::default()
+    };
+    let found = keyspace
+        .range(&range)
+        .map(|found| (found.count, found.more, found.collect::<Vec<_>>()));
+    if range.revision > model.revision() {
+        return assert_eq!(found, Err(Error::FutureRevision));
+    } else if range.revision < model.compacted {
+        return assert_eq!(found, Err(Error::Compacted));
+    }
+    let keys = model.at(range.revision).values().cloned();
+    let mut kvs: Vec<KeyValue> = keys
+        .filter(|kv| within(&kv.key, &range.key, &range.range_end))
+        .collect();
+    kvs.sort_by_key(|kv| if by_age { -kv.mod_revision } else { 0 });
+    let count = i64::try_from(kvs.len()).expect("few");
+    let more = (1..count).contains(&range.limit);
+    kvs.truncate(usize::try_from(if more { range.limit } else { count }).expect("few"));
+    assert_eq!(found, Ok((count, more, kvs)), "{range:?}");
+}
+
+fn rebuilt(keyspace: &Keyspace) -> Keyspace {
+    let mut builder =
+        Builder::new(keyspace.revision(), keyspace.compacted(), keyspace.grants()).expect("sound");
+    for (id, lease) in keyspace.leases() {
+        builder.lease(id, lease.ttl, Some(lease.serial)).expect("a lease");
+    }
+    for version in keyspace.versions() {
+        builder
+            .version(&version.message(), version.order())
+            .expect("a version");
+    }
+    builder.finish()
+}
+
+/// Takes the next changes of a watch that has had all before `next`; false if it has ended.
+fn take(
+    watches: &mut Watches<()>,
+    (slot, interest, next): &mut (WatchSlot, Interest, i64),
+    model: &Model,
+) -> bool {
+    let batch = match watches.take(*slot, 2_000) {
+        Ok(batch) => batch,
+        Err(Overtaken(at)) => {
+            assert!(at == model.compacted && *next < at);
+            watches.close(*slot);
+            return false;
+        }
+    };
+    let wanted = model.events.iter().filter(|(kv, _)| {
+        (*next..=batch.through).contains(&kv.mod_revision) && within(&kv.key, &interest.key, &interest.end)
+    });
+    assert_eq!(batch.changes.len(), wanted.clone().count());
+    for (change, (after, before)) in batch.changes.iter().zip(wanted) {
+        let event = change.event(true);
+        assert_eq!(event.kv.as_ref(), Some(after));
+        assert!(event.prev_kv == *before || event.prev_kv.is_none() && after.mod_revision <= model.compacted);
+    }
+    assert_eq!(batch.more, batch.through < model.revision());
+    *next = (*next).max(batch.through + 1);
+    true
+}
+
+#[test]
+fn writes_old_reads_watches_and_snapshots_agree_with_the_model() {
+    for seed in 0..12 {
+        let rng = &mut Rng::with_seed(seed);
+        let mut keyspace = Keyspace::default();
+        let mut model = Model {
+            states: vec![Keys::new(); 2],
+            events: Vec::new(),
+            leases: BTreeSet::new(),
+            compacted: 0,
+        };
+        let (mut watches, mut open) = (Watches::new(Arc::new(keyspace.clone())), Vec::new());
+        for _ in 0..1_500 {
+            write(rng, &mut keyspace, &mut model);
+            read(rng, &keyspace, &model);
+            if rng.u8(..100) == 0 {
+                let again = rebuilt(&keyspace);
+                assert_eq!(
+                    (again.digest(), again.bytes()),
+                    (keyspace.digest(), keyspace.bytes())
+                );
+                keyspace = again;
+            }
+            if rng.u8(..4) > 0 {
+                continue;
+            }
+            watches.advance(&Arc::new(keyspace.clone()), |()| {});
+            open.retain_mut(|watch| rng.u8(..8) > 0 || take(&mut watches, watch, &model));
+            if open.len() < 8 {
+                let ((key, end), start) = (span(rng), rng.i64(model.compacted.max(1)..model.revision() + 5));
+                let interest = Interest {
+                    key,
+                    end,
+                    start,
+                    ..Interest::default()
+                };
+                open.push((watches.open(interest.clone(), ()), interest, start));
+            }
+        }
+        assert!(
+            model.revision() > 500 && model.compacted > 0,
+            "seed {seed} did little"
+        );
+    }
+}
+
+fn put(keyspace: &mut Keyspace, key: String) {
+    let put = PutRequest {
+        key: key.into(),
+        ..PutRequest::default()
+    };
+    keyspace.txn(&TxnRequest::only(put)).expect("a put");
+}
+
+fn delete_all(keyspace: &mut Keyspace) {
+    let all = DeleteRangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        prev_kv: false,
+    };
+    keyspace.txn(&TxnRequest::only(all)).expect("a delete");
+}
+
+#[test]
+fn a_long_list_comes_whole_and_ends_at_its_limit() {
+    let mut keyspace = Keyspace::default();
+    (0..1_000).for_each(|number| put(&mut keyspace, format!("k{number:04}")));
+    put(&mut keyspace, "z".to_owned());
+    for (limit, wanted) in [(0, 1_000), (256, 256), (257, 257), (512, 512), (2_000, 1_000)] {
+        let range = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            limit,
+            ..RangeRequest::default()
+        };
+        let keys = keyspace.range(&range).unwrap().map(|kv| kv.key);
+        assert!(
+            keys.eq((0..wanted).map(|number| format!("k{number:04}"))),
+            "limit {limit}"
+        );
+    }
+}
+
+#[test]
+fn a_watch_that_nobody_reads_falls_behind_and_misses_nothing() {
+    let mut keyspace = Keyspace::default();
+    let mut watches = Watches::new(Arc::new(keyspace.clone()));
+    let slot = watches.open(
+        Interest {
+            key: "k".into(),
+            end: "l".into(),
+            start: 2,
+            ..Interest::default()
+        },
+        (),
+    );
+    (0..2_500).for_each(|number| put(&mut keyspace, format!("k{number}")));
+    delete_all(&mut keyspace);
+    let mut woken = 0;
+    watches.advance(&Arc::new(keyspace), |()| woken += 1);
+    assert_eq!((woken, watches.backlog()), (1, (1, 0)));
+    let batches = std::iter::repeat_with(|| watches.take(slot, 1 << 20).unwrap().changes.len());
+    let sizes: Vec<usize> = batches.take_while(|size| *size > 0).collect();
+    assert_eq!(sizes.iter().sum::<usize>(), 5_000);
+    assert!(
+        sizes.last() >= Some(&2_500),
+        "a revision is never divided: {sizes:?}"
+    );
+}
+
+/// etcd-io/etcd#19179, and #16779 for the room.
+#[test]
+fn a_compaction_at_a_delete_frees_its_keys_and_keeps_its_events() {
+    let mut keyspace = Keyspace::default();
+    put(&mut keyspace, "k".to_owned());
+    delete_all(&mut keyspace);
+    keyspace.compact(3).unwrap();
+    assert_eq!(keyspace.bytes(), 0);
+    let mut watches = Watches::new(Arc::new(keyspace));
+    let slot = watches.open(
+        Interest {
+            key: "k".into(),
+            start: 3,
+            ..Interest::default()
+        },
+        (),
+    );
+    assert!(watches.take(slot, 1).unwrap().changes[0].version.is_tombstone());
+}

@@ -1,0 +1,146 @@
+//! The figures of the v3 API, under the names that etcd's dashboards and alerts know.
+
+use crate::metrics::Metrics;
+use crate::v2::App;
+use crate::v3_shared::{CODES, CallCounts};
+use berth_wire::prometheus::Page;
+
+pub(super) fn tell(app: &App, page: &mut Page) {
+    keyspace(app, page);
+    traffic(app, page);
+    calls(app, page);
+}
+
+fn keyspace(app: &App, page: &mut Page) {
+    let (shared, published) = (&app.handle.shared, app.handle.published());
+    let keyspace = published.view.v3();
+    let (watchers, (slow, pending)) = {
+        let watches = shared.v3.watches();
+        (watches.count(), watches.backlog())
+    };
+    let size = "Bytes of v3's keys, history and leases.";
+    for (name, help, value) in [
+        (
+            "server_quota_backend_bytes",
+            "The quota of v3.",
+            shared.limits.v3.quota_bytes,
+        ),
+        ("mvcc_db_total_size_in_bytes", size, keyspace.bytes()),
+        ("mvcc_db_total_size_in_use_in_bytes", size, keyspace.bytes()),
+        (
+            "debugging_mvcc_keys_total",
+            "Keys of v3.",
+            keyspace.key_count() as u64,
+        ),
+        (
+            "debugging_mvcc_current_revision",
+            "The newest revision.",
+            keyspace.revision().cast_unsigned(),
+        ),
+        (
+            "debugging_mvcc_compact_revision",
+            "The oldest revision.",
+            keyspace.compacted().cast_unsigned(),
+        ),
+        (
+            "debugging_mvcc_watcher_total",
+            "Open watches of v3.",
+            watchers as u64,
+        ),
+        (
+            "debugging_mvcc_slow_watcher_total",
+            "Watches that read the history.",
+            slow as u64,
+        ),
+        (
+            "debugging_mvcc_pending_events_total",
+            "Events that wait for a watch.",
+            pending as u64,
+        ),
+    ] {
+        page.gauge(&format!("etcd_{name}"), help, value);
+    }
+    let counts = keyspace.counts();
+    for (name, help, value) in [
+        ("mvcc_put_total", "Puts applied.", counts.puts),
+        ("mvcc_delete_total", "Deletes applied.", counts.deletes),
+        (
+            "mvcc_txn_total",
+            "Transactions applied, lone puts and deletes included.",
+            counts.txns,
+        ),
+        (
+            "debugging_lease_granted_total",
+            "Leases granted.",
+            keyspace.grants(),
+        ),
+        (
+            "debugging_server_lease_expired_total",
+            "Leases whose time was over.",
+            counts.expired_leases,
+        ),
+    ] {
+        page.counter(&format!("etcd_{name}"), help, value);
+    }
+}
+
+fn traffic(app: &App, page: &mut Page) {
+    let counts = &app.handle.shared.v3.counts;
+    for (name, help, count) in [
+        ("mvcc_range_total", "Ranges read.", &counts.ranges),
+        (
+            "debugging_mvcc_events_total",
+            "Events that watches got.",
+            &counts.events,
+        ),
+        (
+            "debugging_lease_renewed_total",
+            "Renewals answered.",
+            &counts.renewals,
+        ),
+        (
+            "network_client_grpc_received_bytes_total",
+            "Bytes of v3's requests.",
+            &counts.received_bytes,
+        ),
+        (
+            "network_client_grpc_sent_bytes_total",
+            "Bytes of v3's answers.",
+            &counts.sent_bytes,
+        ),
+    ] {
+        page.counter(&format!("etcd_{name}"), help, Metrics::get(count));
+    }
+}
+
+/// Of the methods that were called, as gRPC or as JSON.
+fn calls(app: &App, page: &mut Page) {
+    let Some(all) = app.handle.shared.v3.counts.calls.get() else {
+        return;
+    };
+    let called = || all.iter().filter(|counts| Metrics::get(&counts.started) > 0);
+    let labels = |of: &CallCounts| {
+        [
+            ("grpc_method", of.method),
+            ("grpc_service", of.service),
+            ("grpc_type", of.kind),
+        ]
+    };
+    let name = "grpc_server_started_total";
+    page.head("counter", name, "Calls begun.");
+    for counts in called() {
+        page.sample(name, &labels(counts), Metrics::get(&counts.started));
+    }
+    let name = "grpc_server_handled_total";
+    page.head("counter", name, "Calls ended, by their code.");
+    for counts in called() {
+        let by_code = CODES.into_iter().zip(counts.handled.iter().map(Metrics::get));
+        for (code, count) in by_code.filter(|(code, count)| *count > 0 || *code == "OK") {
+            page.sample(
+                name,
+                &[&[("grpc_code", code)], &labels(counts)[..]].concat(),
+                count,
+            );
+        }
+    }
+}

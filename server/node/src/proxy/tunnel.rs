@@ -1,0 +1,40 @@
+//! gRPC through a gateway: the whole connection goes to one member. When that member is lost the client connects again, and
+//! gets another.
+
+use super::members::Members;
+use crate::http::{HTTP2_PREFACE, Replayed};
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+
+/// Reads until it is known whether a client speaks HTTP/2. None if it leaves before.
+pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, Replayed<S>)> {
+    let mut first = BytesMut::with_capacity(HTTP2_PREFACE.len());
+    while first.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&first) {
+        socket
+            .read_buf(&mut first)
+            .await
+            .ok()
+            .filter(|count| *count > 0)?;
+    }
+    Some((
+        first.starts_with(HTTP2_PREFACE),
+        Replayed::new(first.freeze(), socket),
+    ))
+}
+
+/// Passes bytes both ways until one side ends.
+pub(super) async fn pass(mut client: impl AsyncRead + AsyncWrite + Unpin, members: &Members) {
+    for url in members.available() {
+        if !members.serves_cluster(&url).await {
+            continue;
+        }
+        match members.upstream.dial(&url).await {
+            Ok(mut member) => return drop(tokio::io::copy_bidirectional(&mut client, &mut member).await),
+            Err(lost) => {
+                let error = &lost as &dyn std::error::Error;
+                tracing::warn!(member = url, error, "a member did not answer");
+                members.failed(&url);
+            }
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! etcd's v3 API, over gRPC and as JSON below `/v3/`.
+//!
+//! ```text
+//!   grpc ─────┐                      ┌─► kv, watch, lease, concurrency
+//!             ├─► services ─► call ──┤
+//!   gateway ──┘                      └─► members, maintenance, users
+//! ```
+//!
+//! A handler does not know how its request came: it reads messages from an [`inbound::Inbound`], and the call encodes its answers.
+
+mod call;
+mod compactor;
+mod concurrency;
+mod failure;
+pub(crate) mod gateway;
+pub(crate) mod grpc;
+mod inbound;
+mod kv;
+mod lease;
+mod listing;
+mod maintenance;
+mod members;
+mod outbound;
+mod services;
+mod token;
+mod users;
+mod watch;
+
+pub(crate) use compactor::compact_by_itself;

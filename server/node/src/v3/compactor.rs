@@ -1,0 +1,152 @@
+//! The automatic compaction of v3's history. Every member notes which revision was the newest when; the leader proposes.
+
+use crate::config::AutoCompaction;
+use crate::handle::Handle;
+use berth_mvcc::Keyspace;
+use berth_store::{Caller, Kind, V3Command, V3Write};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// What is kept when nothing is said, and what is kept when the history takes half of the quota.
+const USUAL_MS: u64 = 3_600_000;
+const SHORT_MS: u64 = 300_000;
+
+/// Time between two looks: a tenth of what is kept, within these bounds.
+const LOOK_MS: (u64, u64) = (100, 10_000);
+
+/// Notes within the time that is kept; they stand this part of it apart.
+const NOTES: u64 = 360;
+
+/// Compacts until its task is ended.
+pub(crate) async fn compact_by_itself(handle: Handle, policy: AutoCompaction) {
+    let mut compactor = Compactor::new(policy, handle.shared.limits.v3.quota_bytes);
+    let look = Duration::from_millis((compactor.kept_ms() / 10).clamp(LOOK_MS.0, LOOK_MS.1));
+    loop {
+        tokio::time::sleep(look).await;
+        let due = {
+            let published = handle.published();
+            let keyspace = published.view.v3();
+            let due = compactor.due(handle.clock.now(), keyspace, handle.shared.v3.is_full(keyspace));
+            due.filter(|_| published.status.leader == published.status.id)
+        };
+        if let Some(revision) = due {
+            tracing::debug!(revision, "compacting the history of v3");
+            let (caller, write) = (Caller::Cluster, V3Write::Compact(revision));
+            // What fails is due again at the next look.
+            drop(handle.propose(Kind::V3(V3Command { caller, write })).await);
+        }
+    }
+}
+
+struct Compactor {
+    policy: AutoCompaction,
+    quota: u64,
+    /// Times and the newest revisions then, oldest first.
+    notes: VecDeque<(u64, i64)>,
+    /// The revision at the last look, if the store was full then.
+    full_at: Option<i64>,
+}
+
+impl Compactor {
+    fn new(policy: AutoCompaction, quota: u64) -> Compactor {
+        Compactor {
+            policy,
+            quota,
+            notes: VecDeque::new(),
+            full_at: None,
+        }
+    }
+
+    fn kept_ms(&self) -> u64 {
+        match self.policy {
+            AutoCompaction::Periodic(kept) => u64::try_from(kept.as_millis()).unwrap_or(u64::MAX),
+            AutoCompaction::Usual | AutoCompaction::Revisions(_) | AutoCompaction::Never => USUAL_MS,
+        }
+    }
+
+    /// The revision to compact at now, if any.
+    fn due(&mut self, now: u64, keyspace: &Keyspace, is_full: bool) -> Option<i64> {
+        let (revision, kept) = (keyspace.revision(), self.kept_ms());
+        if self.notes.back().is_none_or(|(at, _)| now - at >= kept / NOTES) {
+            self.notes.push_back((now, revision));
+        }
+        while self.notes.get(1).is_some_and(|(at, _)| now - at >= kept) {
+            self.notes.pop_front();
+        }
+        let was_full_at = std::mem::replace(&mut self.full_at, is_full.then_some(revision));
+        let as_old_as = |age| {
+            self.notes
+                .iter()
+                .rfind(|(at, _)| now - at >= age)
+                .map(|(_, then)| *then)
+        };
+        let history = keyspace.history_bytes_after(0);
+        let wanted = match self.policy {
+            AutoCompaction::Never => None,
+            AutoCompaction::Revisions(count) => Some(revision.saturating_sub_unsigned(count)),
+            AutoCompaction::Periodic(_) => as_old_as(kept),
+            AutoCompaction::Usual => {
+                let by_age = as_old_as(if history > self.quota / 2 { SHORT_MS } else { kept });
+                // Young history goes only when nothing else makes room.
+                let is_last_resort = is_full && history > 0 && by_age <= Some(keyspace.compacted());
+                if is_last_resort { was_full_at } else { by_age }
+            }
+        };
+        // The first revision has no changes: a store that nobody uses v3 of gets no entry of v3.
+        wanted.filter(|wanted| *wanted > keyspace.compacted().max(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Compactor, SHORT_MS, USUAL_MS};
+    use crate::config::AutoCompaction;
+    use berth_etcd3::kv::{PutRequest, TxnRequest};
+    use berth_mvcc::Keyspace;
+    use std::time::Duration;
+
+    /// How many milliseconds of history are left after two hours, with one put in ten seconds.
+    fn kept(policy: AutoCompaction, quota: u64) -> u64 {
+        let (mut compactor, mut keyspace) = (Compactor::new(policy, quota), Keyspace::default());
+        let put = TxnRequest::only(PutRequest {
+            key: "k".into(),
+            ..PutRequest::default()
+        });
+        let mut least = u64::MAX;
+        for now in (0..2 * USUAL_MS).step_by(10_000) {
+            keyspace.txn(&put).unwrap();
+            if let Some(revision) = compactor.due(now, &keyspace, keyspace.bytes() > quota) {
+                keyspace.compact(revision).unwrap();
+                least = least.min((keyspace.revision() - revision).cast_unsigned() * 10_000);
+            }
+        }
+        least
+    }
+
+    #[test]
+    fn the_usual_hour_gets_shorter_as_the_room_does() {
+        assert_eq!(kept(AutoCompaction::Usual, 1 << 30), USUAL_MS);
+        assert_eq!(kept(AutoCompaction::Usual, 30_000), SHORT_MS);
+        assert_eq!(kept(AutoCompaction::Usual, 2_000), 10_000);
+    }
+
+    #[test]
+    fn what_was_asked_for_holds_whatever_the_room_is() {
+        assert_eq!(
+            kept(AutoCompaction::Periodic(Duration::from_secs(600)), 2_000),
+            600_000
+        );
+        assert_eq!(kept(AutoCompaction::Revisions(7), 2_000), 70_000);
+        assert_eq!(kept(AutoCompaction::Never, 2_000), u64::MAX);
+    }
+
+    #[test]
+    fn a_store_without_v3_gets_no_entry_of_it() {
+        let mut compactor = Compactor::new(AutoCompaction::Usual, 1);
+        assert!((0..3).all(|hour| {
+            compactor
+                .due(hour * USUAL_MS, &Keyspace::default(), true)
+                .is_none()
+        }));
+    }
+}

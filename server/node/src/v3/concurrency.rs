@@ -1,0 +1,360 @@
+//! The services `Lock` and `Election`. They make the keys that clientv3's `concurrency` makes, `NAME/<lease in hex>`, and the
+//! oldest key wins. So clients of both kinds stand in one queue.
+
+use super::call::{Call, Freshness};
+use super::failure::Failure;
+use super::outbound::Reply;
+use super::{kv, lease};
+use crate::requests::Shared;
+use crate::v3_shared::Bell;
+use berth_etcd3::concurrency::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest, LockResponse,
+    ProclaimRequest, ResignRequest, UnlockRequest,
+};
+use berth_etcd3::kv::{
+    Compare, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, prefix_end,
+};
+use berth_etcd3::lease::LeaseGrantRequest;
+use berth_etcd3::{Done, Error, ResponseHeader};
+use berth_mvcc::{Change, Interest, Keyspace, Span, Version, WatchSlot};
+use berth_store::{Access, Rights};
+use bytes::Bytes;
+use futures_util::stream;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The lease that a caller gets who names none, as in etcd.
+const DEFAULT_LEASE_SECONDS: i64 = 60;
+
+pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, Failure> {
+    let (header, place) = wait_to_lead(call, request.name, request.lease, None).await?;
+    Ok(LockResponse {
+        header,
+        key: place.key,
+    })
+}
+
+pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Done, Failure> {
+    let header = Some(kv::run(&call, TxnRequest::only(delete(request.key))).await?.0);
+    Ok(Done { header })
+}
+
+pub(super) async fn campaign(call: Call, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
+    let (header, place) = wait_to_lead(call, request.name, request.lease, Some(request.value)).await?;
+    let leader = Some(place);
+    Ok(CampaignResponse { header, leader })
+}
+
+pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Done, Failure> {
+    let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
+    let (header, outcome) = kv::run(&call, if_held(&leader, put(&leader, request.value))).await?;
+    let header = Some(header);
+    Ok(outcome
+        .succeeded
+        .then_some(Done { header })
+        .ok_or(Error::ElectionNotLeader)?)
+}
+
+pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, Failure> {
+    let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
+    let header = Some(
+        kv::run(&call, if_held(&leader, delete(leader.key.clone())))
+            .await?
+            .0,
+    );
+    Ok(Done { header })
+}
+
+pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderResponse, Failure> {
+    let queue = queue_of(&request.name);
+    let keyspace = read(&call, &queue, Freshness::Linearizable).await?;
+    let leader = keyspace
+        .within(queue.span())
+        .min_by_key(|version| version.created());
+    Ok(LeaderResponse {
+        header: Some(call.header_at(keyspace.revision())),
+        kv: Some(leader.ok_or(Error::ElectionNoLeader)?.message()),
+    })
+}
+
+/// Tells of the leader, of each of its values, and of each next leader.
+pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply, Failure> {
+    let queue = queue_of(&request.name);
+    let keyspace = read(&call, &queue, Freshness::Linearizable).await?;
+    let call = Arc::new(call);
+    let candidates = keyspace.within(queue.span());
+    let mut observer = Observer {
+        candidates: candidates
+            .map(|version| (version.key().to_vec(), version.clone()))
+            .collect(),
+        changes: Changes::open(call.shared(), [queue.clone()], &keyspace),
+        call: Arc::clone(&call),
+        queue,
+        told: None,
+        unsent: Vec::new(),
+    };
+    observer.tell(keyspace.revision());
+    Ok(call.open(stream::try_unfold(observer, async |mut observer| {
+        Ok(Some((observer.next().await?, observer)))
+    })))
+}
+
+struct Observer {
+    call: Arc<Call>,
+    queue: Interest,
+    changes: Changes,
+    candidates: BTreeMap<Vec<u8>, Version>,
+    told: Option<Version>,
+    unsent: Vec<u8>,
+}
+
+impl Observer {
+    async fn next(&mut self) -> Result<Bytes, Failure> {
+        while self.unsent.is_empty() {
+            let changes = self.changes.next().await?;
+            read(&self.call, &self.queue, Freshness::Serializable).await?;
+            for revision in changes.chunk_by(|a, b| a.version.modified() == b.version.modified()) {
+                for Change { version, .. } in revision {
+                    self.candidates.remove(version.key());
+                    if !version.is_tombstone() {
+                        self.candidates.insert(version.key().to_vec(), version.clone());
+                    }
+                }
+                self.tell(revision[0].version.modified());
+            }
+        }
+        Ok(std::mem::take(&mut self.unsent).into())
+    }
+
+    fn tell(&mut self, revision: i64) {
+        let leader = self.candidates.values().min_by_key(|version| version.created());
+        if leader.is_some() && leader != self.told.as_ref() {
+            self.told = leader.cloned();
+            let news = LeaderResponse {
+                header: Some(self.call.header_at(revision)),
+                kv: leader.map(Version::message),
+            };
+            self.call.encoding.append(&news, &mut self.unsent);
+        }
+    }
+}
+
+/// Takes a place in a queue, or finds the one that this lease has there, and waits until all before it are gone.
+async fn wait_to_lead(
+    call: Call,
+    name: Bytes,
+    lease: i64,
+    value: Option<Bytes>,
+) -> Result<(Option<ResponseHeader>, LeaderKey), Failure> {
+    let queue = queue_of(&name);
+    read(&call, &queue, Freshness::Serializable).await?;
+    let lease = match lease {
+        0 => {
+            lease::make(
+                &call,
+                LeaseGrantRequest {
+                    ttl: DEFAULT_LEASE_SECONDS,
+                    id: 0,
+                },
+            )
+            .await?
+            .id
+        }
+        lease => lease,
+    };
+    let key = [&queue.key[..], format!("{lease:x}").as_bytes()].concat().into();
+    let call = Arc::new(call);
+    // On a task of its own: a key that is written after its client has left is taken back too.
+    let entered = tokio::spawn(enter(
+        Arc::clone(&call),
+        LeaderKey {
+            name,
+            key,
+            rev: 0,
+            lease,
+        },
+        value,
+    ));
+    let mut waiter = entered.await.map_err(|_| Error::Stopped)??;
+    let place = waiter.place.clone();
+    let wait = async {
+        loop {
+            let keyspace = read(&call, &queue, Freshness::Serializable).await?;
+            if keyspace
+                .get(&place.key)
+                .is_none_or(|own| own.created() != place.rev)
+            {
+                return Err(Error::SessionExpired.into());
+            }
+            let before = keyspace
+                .within(queue.span())
+                .filter(|other| other.created() < place.rev);
+            let Some(last) = before.max_by_key(|other| other.created()) else {
+                return Ok(call.header_at(keyspace.revision()));
+            };
+            let deletes = [Bytes::copy_from_slice(last.key()), place.key.clone()].map(|key| Interest {
+                key,
+                no_puts: true,
+                ..Interest::default()
+            });
+            let mut changes = Changes::open(call.shared(), deletes, &keyspace);
+            drop(keyspace);
+            // A compaction in between is a reason to look again, too.
+            drop(changes.next().await);
+        }
+    };
+    let header = tokio::select! {
+        header = wait => header,
+        failure = call.interrupted() => Err(failure),
+    }?;
+    waiter.leads = true;
+    Ok((Some(header), place))
+}
+
+async fn enter(call: Arc<Call>, mut place: LeaderKey, value: Option<Bytes>) -> Result<Waiter, Failure> {
+    let own = RequestOp::from(RangeRequest {
+        key: place.key.clone(),
+        ..RangeRequest::default()
+    });
+    let mut txn = if_held(&place, put(&place, value.clone().unwrap_or_default()));
+    txn.failure.extend(
+        value
+            .map(|value| put(&place, value).into())
+            .into_iter()
+            .chain([own.clone()]),
+    );
+    txn.success.push(own);
+    let (header, outcome) = kv::run(&call, txn).await?;
+    let own = outcome
+        .response(header)?
+        .responses
+        .pop()
+        .and_then(|last| last.response_range?.kvs.pop());
+    place.rev = own.ok_or(Error::SessionExpired)?.create_revision;
+    let leads = false;
+    Ok(Waiter { call, place, leads })
+}
+
+/// A place in a queue, which is given up when its caller stops waiting.
+struct Waiter {
+    call: Arc<Call>,
+    place: LeaderKey,
+    leads: bool,
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.leads) {
+            let (call, txn) = (
+                Arc::clone(&self.call),
+                if_held(&self.place, delete(self.place.key.clone())),
+            );
+            // If this fails, the key ends with its lease.
+            runtime.spawn(async move { drop(kv::run(&call, txn).await) });
+        }
+    }
+}
+
+/// The keys of a lock or an election.
+fn queue_of(name: &[u8]) -> Interest {
+    let key = Bytes::from([name, b"/"].concat());
+    Interest {
+        end: prefix_end(&key),
+        key,
+        ..Interest::default()
+    }
+}
+
+async fn read(call: &Call, queue: &Interest, freshness: Freshness) -> Result<Arc<Keyspace>, Failure> {
+    let may_read =
+        |rights: &Rights<'_>, _: &Keyspace| rights.check(Span::new(&queue.key, &queue.end), Access::Read);
+    Ok(Arc::clone(call.read(freshness, may_read).await?.1.view.v3()))
+}
+
+/// An operation for as long as the key is the one that was made at `rev`; 0 stands for a key that is not there.
+fn if_held(place: &LeaderKey, operation: impl Into<RequestOp>) -> TxnRequest {
+    let mut txn = TxnRequest::only(operation);
+    txn.compare.push(Compare {
+        target: CompareTarget::Create as i32,
+        key: place.key.clone(),
+        create_revision: Some(place.rev),
+        ..Compare::default()
+    });
+    txn
+}
+
+fn put(place: &LeaderKey, value: Bytes) -> PutRequest {
+    PutRequest {
+        key: place.key.clone(),
+        value,
+        lease: place.lease,
+        ..PutRequest::default()
+    }
+}
+
+fn delete(key: Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key,
+        ..DeleteRangeRequest::default()
+    }
+}
+
+/// Watches of the member's own, which are closed when this is dropped.
+struct Changes {
+    shared: Arc<Shared>,
+    bell: Arc<Bell>,
+    slots: Vec<WatchSlot>,
+}
+
+impl Changes {
+    /// Of what happens after a state.
+    fn open(
+        shared: &Arc<Shared>,
+        interests: impl IntoIterator<Item = Interest>,
+        after: &Keyspace,
+    ) -> Changes {
+        let (bell, start) = (Arc::<Bell>::default(), after.revision() + 1);
+        let open = |interest| {
+            shared
+                .v3
+                .watches()
+                .open(Interest { start, ..interest }, (Arc::clone(&bell), 0))
+        };
+        Changes {
+            slots: interests.into_iter().map(open).collect(),
+            shared: Arc::clone(shared),
+            bell,
+        }
+    }
+
+    /// The next changes of any of them.
+    async fn next(&mut self) -> Result<Vec<Change>, Error> {
+        loop {
+            self.bell.take();
+            let mut more = false;
+            for slot in &self.slots {
+                let batch = self
+                    .shared
+                    .v3
+                    .watches()
+                    .take(*slot, u64::MAX)
+                    .map_err(|_| Error::Compacted)?;
+                if !batch.changes.is_empty() {
+                    return Ok(batch.changes);
+                }
+                more |= batch.more;
+            }
+            if !more {
+                self.bell.heard().await;
+            }
+        }
+    }
+}
+
+impl Drop for Changes {
+    fn drop(&mut self) {
+        self.slots
+            .iter()
+            .for_each(|slot| self.shared.v3.watches().close(*slot));
+    }
+}

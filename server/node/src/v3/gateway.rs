@@ -1,0 +1,146 @@
+//! Calls as JSON: `POST /v3/…` over HTTP/1.1. A stream has one line for each answer.
+
+use super::call::Call;
+use super::failure::Failure;
+use super::inbound::Inbound;
+use super::outbound::{Encoding, Pieces, Reply};
+use super::services::Running;
+use crate::http::pace::Pace;
+use crate::v2::body::{self, Body};
+use crate::v2::{Answer, App, error};
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, stream};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use hyper::body::Incoming;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+/// What a page of another site hears. It could send such a request without being asked for leave, since any content type is read.
+const OTHER_ORIGIN: &str = "the origin of the request is not let in; --cors does that\n";
+
+/// What follows the prefix of the API in a path; the older prefixes mean the same.
+pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
+    let prefixes: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];
+    prefixes.into_iter().find_map(|prefix| path.strip_prefix(prefix))
+}
+
+/// Answers a request to a [`method_path`].
+pub(crate) async fn answer(
+    app: &Arc<App>,
+    pace: &Arc<Pace>,
+    path: &[u8],
+    request: Request<Incoming>,
+) -> Answer {
+    let (head, incoming) = request.into_parts();
+    let running = if head.method != Method::POST {
+        Err(error::method_not_allowed("POST"))
+    } else if is_foreign(app, &head.headers) {
+        Err(error::plain(StatusCode::FORBIDDEN, OTHER_ORIGIN))
+    } else {
+        let running = Running::by_path(path, &app.handle.shared);
+        running.ok_or_else(|| error::plain(StatusCode::NOT_FOUND, "Not Found\n"))
+    };
+    let mut running = match running {
+        Ok(running) => running,
+        Err(refusal) => {
+            pace.body();
+            body::ignore(incoming, head.headers.contains_key(header::EXPECT)).await;
+            return refusal;
+        }
+    };
+    let call = Call {
+        app: Arc::clone(app),
+        encoding: Encoding::Json,
+        headers: head.headers,
+        certified: pace.client_name().cloned(),
+    };
+    match running
+        .answer(call, Inbound::Json(incoming, BytesMut::new()))
+        .await
+    {
+        Ok(Reply::Whole(document)) => with_json(StatusCode::OK, Body::Full(document)),
+        Ok(Reply::Pieces(pieces)) => {
+            let pace = Arc::clone(pace);
+            let open = Open {
+                pieces,
+                running,
+                pace,
+            };
+            let lines = stream::unfold(Some(open), async |open| open?.next().await);
+            let body = axum::body::Body::from_stream(lines.map(Ok::<_, Infallible>));
+            with_json(StatusCode::OK, Body::Routed(body))
+        }
+        Err(failure) if running.is_stream() => {
+            with_json(failure.http_status(), Body::Full(last_line(&failure)))
+        }
+        Err(failure) => {
+            let text = Value::from(&*failure.text);
+            let document = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, failure.code);
+            with_json(failure.http_status(), Body::Full(document.into()))
+        }
+    }
+}
+
+/// Whether a browser sends this for a page that is neither this member's own nor one that may read its answers.
+fn is_foreign(app: &App, headers: &HeaderMap) -> bool {
+    let Some(origin) = headers.get(header::ORIGIN) else {
+        return false;
+    };
+    let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+    let is_own = site.is_some_and(|(_, site)| headers.get(header::HOST).is_some_and(|host| host == site));
+    !is_own && app.cors.origin(headers).is_none()
+}
+
+fn with_json(status: StatusCode, body: Body) -> Answer {
+    let mut answer = Answer::new(body);
+    *answer.status_mut() = status;
+    let json = HeaderValue::from_static("application/json");
+    answer.headers_mut().insert(header::CONTENT_TYPE, json);
+    answer
+}
+
+/// How a stream tells that it has failed.
+fn last_line(failure: &Failure) -> Bytes {
+    let status = failure.http_status();
+    let error = json!({
+        "grpc_code": failure.code,
+        "http_code": status.as_u16(),
+        "message": failure.text,
+        "http_status": status.canonical_reason(),
+    });
+    format!("{{\"error\":{error}}}\n").into()
+}
+
+/// An answer that is being sent. Its connection is not idle meanwhile, however long the next piece takes.
+struct Open {
+    pieces: Pieces,
+    running: Running,
+    pace: Arc<Pace>,
+}
+
+impl Open {
+    async fn next(mut self) -> Option<(Bytes, Option<Open>)> {
+        self.pace.work();
+        match self.pieces.next().await {
+            Some(Ok(piece)) => {
+                self.running.sent(&piece);
+                Some((piece, Some(self)))
+            }
+            Some(Err(failure)) => {
+                self.running.code = failure.code;
+                Some((last_line(&failure), None))
+            }
+            None => {
+                self.running.code = 0;
+                None
+            }
+        }
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.pace.idle();
+    }
+}

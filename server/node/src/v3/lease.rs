@@ -1,0 +1,123 @@
+//! The service `Lease`.
+
+use super::call::{Call, Freshness, any_user};
+use super::failure::Failure;
+use super::inbound::Inbound;
+use super::outbound::Reply;
+use crate::metrics::Metrics;
+use berth_etcd3::lease::{
+    LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
+use berth_etcd3::{Done, Empty, Error};
+use berth_mvcc::{Keyspace, Lease, Span};
+use berth_replica::LeaseQuestion;
+use berth_store::{Access, Rights, V3Write};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use std::sync::Arc;
+
+/// Renewals of one stream that are on their way together. Further ones wait in the connection.
+const RENEWALS_AT_A_TIME: usize = 256;
+
+pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, Failure> {
+    make(&call, request).await
+}
+
+pub(super) async fn make(call: &Call, request: LeaseGrantRequest) -> Result<LeaseResponse, Failure> {
+    let id = match request.id {
+        0 => (crate::random::random().map_err(|_| Error::Stopped)? >> 1)
+            .max(1)
+            .cast_signed(),
+        id => id,
+    };
+    // As in etcd, a lease outlasts an election: one and a half time-outs, in whole seconds.
+    let least = (call.app.handle.cluster.timeouts.election_ms * 3).div_ceil(2_000);
+    let ttl = request.ttl.max(least.cast_signed());
+    let (caller, _) = call.permit(any_user).await?;
+    let header = Some(call.write(caller, V3Write::Grant { id, ttl }).await?.header);
+    Ok(LeaseResponse { header, id, ttl })
+}
+
+pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, Failure> {
+    let (caller, _) = call.permit(any_user).await?;
+    Ok(call.write(caller, V3Write::Revoke(id)).await?.done())
+}
+
+pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
+    let call = Arc::new(call);
+    let requests = stream::try_unfold(inbound, async |mut inbound| {
+        Ok(inbound.next::<LeaseId>().await?.map(|request| (request, inbound)))
+    });
+    let renewing = Arc::clone(&call);
+    let renewals = requests.map_ok(move |request| renew(Arc::clone(&renewing), request.id));
+    call.open(renewals.try_buffered(RENEWALS_AT_A_TIME).boxed())
+}
+
+/// A lease that is gone has 0 seconds; that is no error.
+async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, Failure> {
+    call.permit(any_user).await?;
+    ask(&call, id, true).await?;
+    Metrics::add(&call.shared().v3.counts.renewals, 1);
+    let ttl = call
+        .app
+        .handle
+        .published()
+        .view
+        .v3()
+        .lease(id)
+        .map_or(0, |lease| lease.ttl);
+    let header = call.header();
+    Ok(call.encoding.streamed(&LeaseResponse { header, id, ttl }))
+}
+
+/// Asks the leader how many milliseconds a lease has left. What is published afterwards tells whether it is there at all.
+async fn ask(call: &Call, lease: i64, renews: bool) -> Result<u64, Failure> {
+    call.check_led()?;
+    Ok(call
+        .app
+        .handle
+        .lease_read(LeaseQuestion { lease, renews })
+        .await??)
+}
+
+pub(super) async fn time_to_live(
+    call: Call,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Failure> {
+    let LeaseTimeToLiveRequest { id, keys: with_keys } = request;
+    let left_ms = ask(&call, id, false).await?;
+    let may_read = |rights: &Rights<'_>, keyspace: &Keyspace| {
+        let mut keys = keyspace
+            .lease(id)
+            .filter(|_| with_keys)
+            .into_iter()
+            .flat_map(Lease::keys);
+        keys.try_for_each(|key| rights.check(Span::new(key, b""), Access::Read))
+    };
+    let (_, published) = call.permit(may_read).await?;
+    let lease = published.view.v3().lease(id);
+    let keys = lease.filter(|_| with_keys).into_iter().flat_map(Lease::keys);
+    // Whole seconds that are certainly left: one less than the TTL right after a renewal, as in etcd.
+    let left = |lease: &Lease| (left_ms / 1_000).cast_signed().min(lease.ttl - 1);
+    Ok(LeaseTimeToLiveResponse {
+        header: call.header(),
+        id,
+        ttl: lease.map_or(-1, left),
+        granted_ttl: lease.map_or(0, |lease| lease.ttl),
+        keys: keys.map(Bytes::copy_from_slice).collect(),
+    })
+}
+
+pub(super) async fn leases(call: Call, _: Empty) -> Result<LeaseLeasesResponse, Failure> {
+    let (_, published) = call.read(Freshness::Linearizable, any_user).await?;
+    Ok(LeaseLeasesResponse {
+        header: call.header(),
+        leases: published
+            .view
+            .v3()
+            .leases()
+            .map(|(id, _)| LeaseId { id })
+            .collect(),
+    })
+}

@@ -1,0 +1,211 @@
+//! All methods on one screen: their names in gRPC, their paths below `/v3/`, and their handlers.
+
+use super::call::Call;
+use super::failure::Failure;
+use super::inbound::{Inbound, Wire};
+use super::outbound::Reply;
+use super::{concurrency, kv, lease, listing, maintenance, members, users, watch};
+use crate::metrics::Metrics;
+use crate::requests::Shared;
+use crate::v3_shared::CallCounts;
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+
+struct Method {
+    service: &'static str,
+    name: &'static str,
+    paths: &'static [&'static str],
+    kind: &'static str,
+    run: fn(Call, Inbound) -> BoxFuture<'static, Result<Reply, Failure>>,
+}
+
+macro_rules! methods {
+    ($($service:literal { $($name:literal $paths:tt $shape:ident $handler:path,)* })*) => {
+        const METHODS: &[Method] = &[$($(Method {
+            service: $service,
+            name: $name,
+            paths: &$paths,
+            kind: methods!(@kind $shape),
+            run: |call, inbound| Box::pin(methods!(@run $shape call inbound $handler)),
+        },)*)*];
+    };
+    (@kind bidi) => { "bidi_stream" };
+    (@kind stream) => { "server_stream" };
+    (@kind $unary:ident) => { "unary" };
+    (@run bidi $call:ident $inbound:ident $handler:path) => { async { Ok($handler($call, $inbound)) } };
+    (@run unary $call:ident $inbound:ident $handler:path) => { unary($call, $inbound, $handler) };
+    (@run $encodes:ident $call:ident $inbound:ident $handler:path) => { with_request($call, $inbound, $handler) };
+}
+
+// A handler that is `long` has one answer and encodes it itself, since it may be large.
+methods! {
+    "etcdserverpb.KV" {
+        "Range" ["kv/range"] long listing::range,
+        "Put" ["kv/put"] unary kv::put,
+        "Txn" ["kv/txn"] long kv::txn,
+        "DeleteRange" ["kv/deleterange"] long kv::delete,
+        "Compact" ["kv/compaction"] unary kv::compact,
+    }
+    "etcdserverpb.Watch" { "Watch" ["watch"] bidi watch::watch, }
+    "etcdserverpb.Lease" {
+        "LeaseGrant" ["lease/grant"] unary lease::grant,
+        "LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] unary lease::revoke,
+        "LeaseKeepAlive" ["lease/keepalive"] bidi lease::keep_alive,
+        "LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] unary lease::time_to_live,
+        "LeaseLeases" ["lease/leases", "kv/lease/leases"] unary lease::leases,
+    }
+    "v3lockpb.Lock" {
+        "Lock" ["lock/lock"] unary concurrency::lock,
+        "Unlock" ["lock/unlock"] unary concurrency::unlock,
+    }
+    "v3electionpb.Election" {
+        "Campaign" ["election/campaign"] unary concurrency::campaign,
+        "Proclaim" ["election/proclaim"] unary concurrency::proclaim,
+        "Leader" ["election/leader"] unary concurrency::leader,
+        "Observe" ["election/observe"] stream concurrency::observe,
+        "Resign" ["election/resign"] unary concurrency::resign,
+    }
+    "etcdserverpb.Cluster" {
+        "MemberList" ["cluster/member/list"] unary members::list,
+        "MemberAdd" ["cluster/member/add"] unary members::add,
+        "MemberRemove" ["cluster/member/remove"] unary members::remove,
+        "MemberUpdate" ["cluster/member/update"] unary members::update,
+        "MemberPromote" ["cluster/member/promote"] unary members::promote,
+    }
+    "etcdserverpb.Maintenance" {
+        "Status" ["maintenance/status"] unary maintenance::status,
+        "Alarm" ["maintenance/alarm"] unary maintenance::alarm,
+        "Defragment" ["maintenance/defragment"] unary maintenance::defragment,
+        "MoveLeader" ["maintenance/transfer-leadership"] unary members::move_leader,
+    }
+    "etcdserverpb.Auth" {
+        "Authenticate" ["auth/authenticate"] unary users::authenticate,
+        "AuthEnable" ["auth/enable"] unary users::enable,
+        "AuthDisable" ["auth/disable"] unary users::disable,
+        "AuthStatus" ["auth/status"] unary users::status,
+        "UserAdd" ["auth/user/add"] unary users::add_user,
+        "UserGet" ["auth/user/get"] unary users::get_user,
+        "UserList" ["auth/user/list"] unary users::list_users,
+        "UserDelete" ["auth/user/delete"] unary users::delete_user,
+        "UserChangePassword" ["auth/user/changepw"] unary users::change_password,
+        "UserGrantRole" ["auth/user/grant"] unary users::grant_role,
+        "UserRevokeRole" ["auth/user/revoke"] unary users::revoke_role,
+        "RoleAdd" ["auth/role/add"] unary users::add_role,
+        "RoleGet" ["auth/role/get"] unary users::get_role,
+        "RoleList" ["auth/role/list"] unary users::list_roles,
+        "RoleDelete" ["auth/role/delete"] unary users::delete_role,
+        "RoleGrantPermission" ["auth/role/grant"] unary users::grant_permission,
+        "RoleRevokePermission" ["auth/role/revoke"] unary users::revoke_permission,
+    }
+    "grpc.health.v1.Health" {
+        "Check" [] unary maintenance::check_health,
+        "Watch" [] stream maintenance::watch_health,
+    }
+}
+
+/// What is answered in a cluster whose members do not all know v3 yet.
+const WITHOUT_KEYSPACE: [&str; 3] = ["Status", "MemberList", "Check"];
+
+async fn with_request<Q: Wire, A, F: Future<Output = Result<A, Failure>>>(
+    call: Call,
+    inbound: Inbound,
+    handler: impl FnOnce(Call, Q) -> F,
+) -> Result<A, Failure> {
+    let (request, _reserved) = inbound.only(&call.app.handle).await?;
+    handler(call, request).await
+}
+
+async fn unary<Q: Wire, A: Wire, F: Future<Output = Result<A, Failure>>>(
+    call: Call,
+    inbound: Inbound,
+    handler: impl FnOnce(Call, Q) -> F,
+) -> Result<Reply, Failure> {
+    let encoding = call.encoding;
+    Ok(encoding.whole(&with_request(call, inbound, handler).await?))
+}
+
+/// A call from its beginning to the end of its answer, which it counts when it is dropped.
+#[derive(Debug)]
+pub(super) struct Running {
+    shared: Arc<Shared>,
+    method: usize,
+    /// What it ended with; "cancelled" until it has.
+    pub(super) code: i32,
+}
+
+impl Running {
+    /// The call of `/SERVICE/METHOD`.
+    pub(super) fn by_name(path: &str, shared: &Arc<Shared>) -> Option<Running> {
+        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+        Running::begin(shared, |method| method.name == name && method.service == service)
+    }
+
+    /// The call of a path below `/v3/`.
+    pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>) -> Option<Running> {
+        Running::begin(shared, |method| {
+            method.paths.iter().any(|known| known.as_bytes() == path)
+        })
+    }
+
+    fn begin(shared: &Arc<Shared>, is_meant: impl Fn(&Method) -> bool) -> Option<Running> {
+        let running = Running {
+            method: METHODS.iter().position(is_meant)?,
+            shared: Arc::clone(shared),
+            code: berth_grpc::Code::Cancelled as i32,
+        };
+        Metrics::add(&running.counts().started, 1);
+        Some(running)
+    }
+
+    /// Whether its answers form a stream.
+    pub(super) fn is_stream(&self) -> bool {
+        METHODS[self.method].kind != "unary"
+    }
+
+    /// Runs the handler.
+    pub(super) async fn answer(&mut self, call: Call, inbound: Inbound) -> Result<Reply, Failure> {
+        let method = &METHODS[self.method];
+        let reply = match call.admit(!WITHOUT_KEYSPACE.contains(&method.name)).await {
+            Ok(()) => (method.run)(call, inbound).await,
+            Err(refusal) => Err(refusal),
+        };
+        match &reply {
+            Ok(Reply::Whole(bytes)) => {
+                self.sent(bytes);
+                self.code = 0;
+            }
+            Ok(Reply::Pieces(_)) => {}
+            Err(failure) => self.code = failure.code,
+        }
+        reply
+    }
+
+    /// A part of the answer is on its way.
+    pub(super) fn sent(&self, bytes: &[u8]) {
+        Metrics::add(&self.shared.v3.counts.sent_bytes, bytes.len() as u64);
+    }
+
+    fn counts(&self) -> &CallCounts {
+        let new = |method: &Method| CallCounts {
+            service: method.service,
+            method: method.name,
+            kind: method.kind,
+            ..CallCounts::default()
+        };
+        &self
+            .shared
+            .v3
+            .counts
+            .calls
+            .get_or_init(|| METHODS.iter().map(new).collect())[self.method]
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let handled = usize::try_from(self.code)
+            .ok()
+            .and_then(|code| self.counts().handled.get(code));
+        handled.inspect(|handled| Metrics::add(handled, 1));
+    }
+}

@@ -1,0 +1,197 @@
+//! The service `Auth`. Users, roles and the switch are those of v2.
+
+use super::call::{Call, Freshness, any_user, root};
+use super::failure::Failure;
+use super::token;
+use crate::v2::auth::MAX_PASSWORD_BYTES;
+use berth_etcd3::auth::{
+    AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthStatusResponse,
+    AuthUserAddRequest, AuthUserGrantRoleRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+    AuthenticateResponse, Credentials, Name, Permission, PermissionType, RoleName, RolesResponse,
+};
+use berth_etcd3::{Done, Empty, Error};
+use berth_store::{Access, NO_PASSWORD, UserChange, V3Write};
+
+pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<AuthenticateResponse, Failure> {
+    call.catch_up().await?;
+    let user = {
+        let published = call.app.handle.published();
+        let users = published.view.auth();
+        if !users.is_enabled() {
+            return Err(Error::AuthNotEnabled.into());
+        }
+        users
+            .user(&request.name)
+            .filter(|user| user.hash != NO_PASSWORD)
+            .cloned()
+    };
+    let (name, password) = (request.name.as_bytes(), request.password.as_bytes());
+    let hash = user.as_ref().map(|user| user.hash.as_str());
+    let is_right = call.app.passwords.check(name, password, hash).await?;
+    let user = user.filter(|_| is_right).ok_or(Error::AuthFailed)?;
+    Ok(AuthenticateResponse {
+        header: call.header(),
+        token: token::issue(&user, call.app.handle.identity.cluster),
+    })
+}
+
+pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, Failure> {
+    let done = change(&call, UserChange::Enable).await?;
+    let published = call.app.handle.published();
+    let guests_may = |access| published.view.auth().permits_guest(b"/", access);
+    if guests_may(Access::Read) || guests_may(Access::Write) {
+        tracing::warn!(
+            "credentials count now, but the keys of v2 stay open to guests; 'etcdctl role delete guest' closes them"
+        );
+    }
+    Ok(done)
+}
+
+pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, Failure> {
+    change(&call, UserChange::Disable).await
+}
+
+/// Open to all, as in v2: a client has to know whether to log in.
+pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, Failure> {
+    call.catch_up().await?;
+    let published = call.app.handle.published();
+    Ok(AuthStatusResponse {
+        header: call.header(),
+        enabled: published.view.auth().is_enabled(),
+        auth_revision: published.view.auth().revision() + 1,
+    })
+}
+
+pub(super) async fn add_user(call: Call, request: AuthUserAddRequest) -> Result<Done, Failure> {
+    let hash = match request.options {
+        Some(options) if options.no_password => NO_PASSWORD.to_owned(),
+        Some(_) | None => hash(&call, request.password).await?,
+    };
+    let name = request.name;
+    change(&call, UserChange::AddUser { name, hash }).await
+}
+
+pub(super) async fn change_password(call: Call, request: Credentials) -> Result<Done, Failure> {
+    let (name, hash) = (request.name, hash(&call, request.password).await?);
+    change(&call, UserChange::ChangePassword { name, hash }).await
+}
+
+pub(super) async fn delete_user(call: Call, request: Name) -> Result<Done, Failure> {
+    change(&call, UserChange::DeleteUser(request.name)).await
+}
+
+pub(super) async fn grant_role(call: Call, request: AuthUserGrantRoleRequest) -> Result<Done, Failure> {
+    let AuthUserGrantRoleRequest { user, role } = request;
+    change(&call, UserChange::GrantRole { user, role }).await
+}
+
+pub(super) async fn revoke_role(call: Call, request: AuthUserRevokeRoleRequest) -> Result<Done, Failure> {
+    let AuthUserRevokeRoleRequest { name: user, role } = request;
+    change(&call, UserChange::RevokeRole { user, role }).await
+}
+
+pub(super) async fn add_role(call: Call, request: Name) -> Result<Done, Failure> {
+    change(&call, UserChange::AddRole(request.name)).await
+}
+
+pub(super) async fn delete_role(call: Call, request: RoleName) -> Result<Done, Failure> {
+    change(&call, UserChange::DeleteRole(request.role)).await
+}
+
+pub(super) async fn grant_permission(
+    call: Call,
+    request: AuthRoleGrantPermissionRequest,
+) -> Result<Done, Failure> {
+    let permission = request
+        .perm
+        .filter(|perm| PermissionType::of(perm.perm_type).is_some());
+    let permission = permission.ok_or(Error::PermissionNotGiven)?;
+    change(&call, UserChange::GrantPermission(request.name, permission)).await
+}
+
+pub(super) async fn revoke_permission(
+    call: Call,
+    request: AuthRoleRevokePermissionRequest,
+) -> Result<Done, Failure> {
+    let range = Permission {
+        perm_type: 0,
+        key: request.key,
+        range_end: request.range_end,
+    };
+    change(&call, UserChange::RevokePermission(request.role, range)).await
+}
+
+/// A user may read its own roles.
+pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesResponse, Failure> {
+    let (caller, published) = call.read(Freshness::Linearizable, any_user).await?;
+    let users = published.view.auth();
+    if caller.name() != Some(&name) {
+        users.rights(&caller)?.check_root()?;
+    }
+    Ok(RolesResponse {
+        header: call.header(),
+        roles: users
+            .user(&name)
+            .ok_or(Error::UserNotFound)?
+            .roles
+            .clone()
+            .unwrap_or_default(),
+    })
+}
+
+/// A user may read the permissions of its own roles.
+pub(super) async fn get_role(
+    call: Call,
+    RoleName { role }: RoleName,
+) -> Result<AuthRoleGetResponse, Failure> {
+    let (caller, published) = call.read(Freshness::Linearizable, any_user).await?;
+    let users = published.view.auth();
+    let user = caller.name().and_then(|name| users.user(name));
+    if !user.is_some_and(|user| user.has(&role)) {
+        users.rights(&caller)?.check_root()?;
+    }
+    Ok(AuthRoleGetResponse {
+        header: call.header(),
+        perm: users.permissions_of(&role)?.to_vec(),
+    })
+}
+
+pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListResponse, Failure> {
+    let (_, published) = call.read(Freshness::Linearizable, root).await?;
+    Ok(AuthUserListResponse {
+        header: call.header(),
+        users: published
+            .view
+            .auth()
+            .users()
+            .map(|user| user.name.clone())
+            .collect(),
+    })
+}
+
+pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, Failure> {
+    let (_, published) = call.read(Freshness::Linearizable, root).await?;
+    Ok(RolesResponse {
+        header: call.header(),
+        roles: published
+            .view
+            .auth()
+            .role_names()
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
+    })
+}
+
+async fn change(call: &Call, change: UserChange) -> Result<Done, Failure> {
+    call.administer(V3Write::Users(change)).await
+}
+
+/// A hash is slow on purpose, so only root gets one made.
+async fn hash(call: &Call, password: String) -> Result<String, Failure> {
+    call.permit(root).await?;
+    if password.len() > MAX_PASSWORD_BYTES {
+        return Err(Error::PasswordTooLong.into());
+    }
+    Ok(call.app.passwords.hash(password).await?)
+}

@@ -1,0 +1,119 @@
+//! What the event loop, the calls of the v3 API and the pages share: the watches, the alarm, and how the member is doing.
+
+mod counts;
+
+pub(crate) use counts::{CODES, CallCounts, Counts};
+
+use berth_mvcc::{Keyspace, Watches};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Notify, watch};
+
+/// The alarm ends by itself below this share of the quota, in percent: a store at its limit does not flap.
+const RELIEF_PERCENT: u64 = 90;
+
+/// What open streams have to know about their member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Serving,
+    /// There has been no leader for longer than an election takes.
+    Leaderless,
+    /// The member ends, or its data is known to be old.
+    Ended,
+}
+
+/// Tells a stream which of its watches have something to take.
+#[derive(Debug, Default)]
+pub(crate) struct Bell {
+    ready: Mutex<Vec<i64>>,
+    rung: Notify,
+}
+
+impl Bell {
+    pub(crate) fn ring(&self, watch: i64) {
+        let mut ready = self.ready();
+        ready.push(watch);
+        if ready.len() == 1 {
+            self.rung.notify_one();
+        }
+    }
+
+    /// Waits until a watch may be ready.
+    pub(crate) async fn heard(&self) {
+        self.rung.notified().await;
+    }
+
+    /// The ids that it rang for since the last call.
+    pub(crate) fn take(&self) -> Vec<i64> {
+        std::mem::take(&mut self.ready())
+    }
+
+    fn ready(&self) -> MutexGuard<'_, Vec<i64>> {
+        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The bell of a watch's stream, and its id there.
+pub(crate) type Owner = (Arc<Bell>, i64);
+
+#[derive(Debug)]
+pub(crate) struct V3Shared {
+    watches: Mutex<Watches<Owner>>,
+    pub(crate) condition: watch::Sender<Condition>,
+    pub(crate) counts: Counts,
+    quota: u64,
+    is_full: AtomicBool,
+}
+
+impl V3Shared {
+    pub(crate) fn new(keyspace: &Arc<Keyspace>, quota: u64) -> V3Shared {
+        V3Shared {
+            watches: Mutex::new(Watches::new(Arc::clone(keyspace))),
+            condition: watch::Sender::new(Condition::Serving),
+            counts: Counts::default(),
+            quota,
+            is_full: AtomicBool::new(false),
+        }
+    }
+
+    /// All watches. The event loop waits for whoever holds them.
+    pub(crate) fn watches(&self) -> MutexGuard<'_, Watches<Owner>> {
+        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Hands the watches what has changed up to this state, which readers can see already.
+    pub(crate) fn advance(&self, keyspace: &Arc<Keyspace>) {
+        self.watches().advance(keyspace, |(bell, id)| bell.ring(*id));
+    }
+
+    pub(crate) fn set_condition(&self, condition: Condition) {
+        self.condition
+            .send_if_modified(|current| std::mem::replace(current, condition) != condition);
+    }
+
+    /// Whether the alarm NOSPACE is on at this state. Members with the same quota agree on it, since they have the same state.
+    pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
+        let (bytes, quota) = (keyspace.bytes(), self.quota);
+        let was_full = self.is_full.load(Ordering::Relaxed);
+        let is_full = bytes > quota || was_full && bytes >= quota / 100 * RELIEF_PERCENT;
+        if is_full != was_full && self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
+            if is_full {
+                tracing::warn!(
+                    bytes,
+                    quota,
+                    "alarm NOSPACE: v3 refuses puts and new leases until keys are deleted and the history is compacted \
+                     (--quota-backend-bytes)"
+                );
+            } else {
+                tracing::info!(bytes, quota, "the alarm NOSPACE is over");
+            }
+        }
+        is_full
+    }
+
+    /// Ends the alarm now, unless the state is above the quota.
+    pub(crate) fn disarm(&self, keyspace: &Keyspace) {
+        self.is_full
+            .store(keyspace.bytes() > self.quota, Ordering::Relaxed);
+    }
+}

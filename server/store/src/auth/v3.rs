@@ -1,0 +1,281 @@
+//! Users and roles as the v3 API changes and shows them. The table is that of v2; a role has permissions on ranges of v3 keys
+//! beside its patterns of v2 keys.
+
+use super::{Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, ROOT, Role, User, change, cost};
+use crate::apply::Store;
+use crate::digest::{mix, mix_bytes};
+use berth_etcd3::auth::Permission;
+use berth_etcd3::{Error, Message as _};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The hash of a user without a password. No password has it.
+pub const NO_PASSWORD: &str = "!";
+
+/// A change of users and roles. Passwords come hashed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UserChange {
+    /// Makes a user without roles.
+    AddUser {
+        /// The name.
+        name: String,
+        /// The hash of the password, or [`NO_PASSWORD`].
+        hash: String,
+    },
+    /// Removes a user.
+    DeleteUser(String),
+    /// Gives a user another password.
+    ChangePassword {
+        /// The name.
+        name: String,
+        /// The hash of the password.
+        hash: String,
+    },
+    /// Gives a user a role.
+    GrantRole {
+        /// The user.
+        user: String,
+        /// The role.
+        role: String,
+    },
+    /// Takes a role from a user.
+    RevokeRole {
+        /// The user.
+        user: String,
+        /// The role.
+        role: String,
+    },
+    /// Makes a role without permissions.
+    AddRole(String),
+    /// Removes a role, and takes it from its users.
+    DeleteRole(String),
+    /// Gives a role a permission, in place of one on the same range.
+    GrantPermission(String, Permission),
+    /// Takes from a role the permission on the same range as this one.
+    RevokePermission(String, Permission),
+    /// Makes credentials count, for both APIs.
+    Enable,
+    /// Makes them not count.
+    Disable,
+}
+
+impl Store {
+    /// Changes users and roles whoever asks. Only for a state that no log has entries for yet.
+    pub fn change_users(&mut self, change: &UserChange) -> Result<(), Error> {
+        self.auth.change_v3(change)
+    }
+}
+
+impl Auth {
+    /// How often the v3 API has changed users and roles.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// All users as they are stored, by name.
+    pub fn users(&self) -> impl Iterator<Item = &User> {
+        self.users.values().map(|user| &**user)
+    }
+
+    /// The roles that v3 shows, by name. That of root is among them only when it was added, as in etcd; it counts anyway.
+    pub fn role_names(&self) -> BTreeSet<&str> {
+        self.roles
+            .keys()
+            .chain(self.permissions.keys())
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// The permissions of a role on v3 keys, in the order of their keys.
+    pub fn permissions_of(&self, role: &str) -> Result<&[Permission], Error> {
+        let listed = self.permissions.get(role).map(|list| &list[..]);
+        let bare = || self.roles.contains_key(role).then_some(&[][..]);
+        listed.or_else(bare).ok_or(Error::RoleNotFound)
+    }
+
+    /// Makes a change, or none.
+    pub(crate) fn change_v3(&mut self, change: &UserChange) -> Result<(), Error> {
+        let mut auth = self.clone();
+        auth.make(change)?;
+        if auth.bytes > MAX_AUTH_BYTES && auth.bytes > self.bytes {
+            return Err(Error::TooManyUsers);
+        }
+        (auth.made, auth.revision) = (true, self.revision + 1);
+        *self = auth;
+        Ok(())
+    }
+
+    fn make(&mut self, change: &UserChange) -> Result<(), Error> {
+        match change {
+            UserChange::AddUser { name, .. } if name.is_empty() => Err(Error::UserEmpty),
+            UserChange::AddUser { name, .. } if self.users.contains_key(name) => Err(Error::UserExists),
+            UserChange::AddUser { name, hash } => self.keep(User {
+                name: name.clone(),
+                hash: hash.clone(),
+                roles: None,
+            }),
+            UserChange::DeleteUser(name) | UserChange::DeleteRole(name) if self.enabled && name == ROOT => {
+                Err(Error::InvalidAuthManagement)
+            }
+            UserChange::DeleteUser(name) => self.remove_user(name).then_some(()).ok_or(Error::UserNotFound),
+            UserChange::ChangePassword { name, hash } => {
+                let (hash, user) = (hash.clone(), self.stored(name)?);
+                self.keep(User { hash, ..user })
+            }
+            UserChange::GrantRole { user, role } => self.grant_role(user, role),
+            UserChange::RevokeRole { user, role } if self.enabled && user == ROOT && role == ROOT => {
+                Err(Error::InvalidAuthManagement)
+            }
+            UserChange::RevokeRole { user, role } => self.revoke_role(user, role),
+            UserChange::AddRole(role) => self.add_role(role),
+            UserChange::DeleteRole(role) => self.drop_role(role),
+            UserChange::GrantPermission(role, permission) => {
+                let mut list = self.permissions_without(role, permission)?;
+                list.insert(
+                    list.partition_point(|each| each.key <= permission.key),
+                    permission.clone(),
+                );
+                self.set_permissions(role, Some(list));
+                Ok(())
+            }
+            UserChange::RevokePermission(role, permission) => {
+                let list = self.permissions_without(role, permission)?;
+                if list.len() == self.permissions_of(role)?.len() {
+                    return Err(Error::PermissionNotGranted);
+                }
+                self.set_permissions(role, Some(list));
+                Ok(())
+            }
+            UserChange::Enable if self.enabled => Ok(()),
+            UserChange::Enable => {
+                let root = self.user(ROOT).ok_or(Error::RootUserMissing)?;
+                if !root.roles.iter().flatten().any(|role| role == ROOT) {
+                    return Err(Error::RootRoleMissing);
+                }
+                self.switch_on();
+                Ok(())
+            }
+            UserChange::Disable => {
+                self.enabled = false;
+                Ok(())
+            }
+        }
+    }
+
+    fn stored(&self, name: &str) -> Result<User, Error> {
+        self.user(name)
+            .map(|user| User::clone(user))
+            .ok_or(Error::UserNotFound)
+    }
+
+    fn keep(&mut self, user: User) -> Result<(), Error> {
+        if !change::fits_user(&user) {
+            return Err(Error::NameTooLong);
+        }
+        self.put_user(user);
+        Ok(())
+    }
+
+    fn grant_role(&mut self, name: &str, role: &str) -> Result<(), Error> {
+        let mut user = self.stored(name)?;
+        if role != ROOT {
+            self.permissions_of(role)?;
+        }
+        let roles: BTreeSet<String> = user
+            .roles
+            .into_iter()
+            .flatten()
+            .chain([role.to_owned()])
+            .collect();
+        user.roles = Some(roles.into_iter().collect());
+        self.keep(user)
+    }
+
+    fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), Error> {
+        let mut user = self.stored(name)?;
+        let roles = user.roles.get_or_insert_default();
+        if !roles.iter().any(|held| held == role) {
+            return Err(Error::RoleNotGranted);
+        }
+        roles.retain(|held| held != role);
+        self.keep(user)
+    }
+
+    fn add_role(&mut self, name: &str) -> Result<(), Error> {
+        match name {
+            "" => return Err(Error::RoleEmpty),
+            _ if name.len() > MAX_AUTH_NAME_BYTES => return Err(Error::NameTooLong),
+            _ if self.permissions_of(name).is_ok() => return Err(Error::RoleExists),
+            ROOT => self.set_permissions(ROOT, Some(Vec::new())),
+            _ => self.put_role(Role {
+                name: name.to_owned(),
+                permissions: Permissions::default(),
+            }),
+        }
+        Ok(())
+    }
+
+    fn drop_role(&mut self, role: &str) -> Result<(), Error> {
+        self.permissions_of(role)?;
+        self.remove_role(role);
+        self.set_permissions(role, None);
+        for user in self.users.clone().values() {
+            if user.roles.iter().flatten().any(|held| held == role) {
+                self.revoke_role(&user.name, role)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn permissions_without(&self, role: &str, other: &Permission) -> Result<Vec<Permission>, Error> {
+        let differs = |each: &&Permission| each.key != other.key || each.range_end != other.range_end;
+        Ok(self
+            .permissions_of(role)?
+            .iter()
+            .filter(differs)
+            .cloned()
+            .collect())
+    }
+
+    pub(super) fn set_permissions(&mut self, role: &str, list: Option<Vec<Permission>>) {
+        if let Some(old) = self.permissions.remove(role) {
+            let (bytes, digest) = weigh(role, &old);
+            (self.bytes, self.hash) = (self.bytes - bytes, self.hash.wrapping_sub(digest));
+        }
+        if let Some(list) = list {
+            let (bytes, digest) = weigh(role, &list);
+            (self.bytes, self.hash) = (self.bytes + bytes, self.hash.wrapping_add(digest));
+            self.permissions.insert(role.to_owned(), list.into());
+        }
+    }
+
+    /// The permissions of all roles that ever had any.
+    pub(crate) fn stored_permissions(&self) -> impl Iterator<Item = (&String, &Arc<[Permission]>)> {
+        self.permissions.iter()
+    }
+
+    /// Restores the revision of a snapshot; `false` if it cannot be a part of one.
+    pub(crate) fn restore_revision(&mut self, revision: u64) -> bool {
+        self.revision = revision;
+        revision == 0 || self.made && revision < u64::MAX >> 1
+    }
+
+    /// Restores the permissions of a role of a snapshot; `false` if they cannot be a part of one.
+    pub(crate) fn restore_permissions(&mut self, role: &str, list: Vec<Permission>) -> bool {
+        let is_new = !self.permissions.contains_key(role) && (role == ROOT || self.roles.contains_key(role));
+        self.set_permissions(role, Some(list));
+        is_new && self.revision > 0
+    }
+}
+
+/// What the permissions of a role cost, and their digest.
+fn weigh(role: &str, list: &[Permission]) -> (usize, u64) {
+    let start = (cost(role), mix_bytes(mix(4, list.len() as u64), role.as_bytes()));
+    list.iter().fold(start, |(bytes, digest), permission| {
+        let encoded = permission.encode_to_vec();
+        (
+            bytes + encoded.len() + size_of::<Permission>(),
+            mix_bytes(digest, &encoded),
+        )
+    })
+}

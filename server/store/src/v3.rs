@@ -1,0 +1,148 @@
+//! The commands of etcd's v3 API. Its keys are a state of their own beside the v2 tree; the two share only users and roles.
+//!
+//! Rights are checked here, where a command is applied: a change of users never makes another client's request fail.
+
+mod codec;
+mod snapshot;
+
+pub(crate) use codec::{read_command, write_command};
+pub(crate) use snapshot::{Records, Restoring, is_record};
+
+use crate::apply::{Applied, Store};
+use crate::auth::{Caller, UserChange};
+use berth_etcd3::kv::TxnRequest;
+use berth_etcd3::{Error, Message as _};
+use berth_mvcc::{Keyspace, Outcome};
+use imbl::OrdSet;
+use std::sync::Arc;
+
+/// A write of the v3 API, and who asks for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct V3Command {
+    /// Whose rights count.
+    pub caller: Caller,
+    /// What to do.
+    pub write: V3Write,
+}
+
+/// What a command of the v3 API does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum V3Write {
+    /// A transaction, or a lone put or delete.
+    Txn(TxnRequest),
+    /// Forgets the history before a revision.
+    Compact(i64),
+    /// Makes a lease.
+    Grant {
+        /// Its id.
+        id: i64,
+        /// Seconds to live.
+        ttl: i64,
+    },
+    /// Ends a lease.
+    Revoke(i64),
+    /// Ends leases whose time is over, each named by its id and its serial.
+    Expire(Vec<(i64, u64)>),
+    /// The member with this id is about to be added, and gets no vote before a client promotes it.
+    HoldLearner(u64),
+    /// Changes users and roles.
+    Users(UserChange),
+}
+
+/// What a command of the v3 API came to.
+#[derive(Clone, Debug)]
+pub struct V3Applied {
+    /// The revision afterwards.
+    pub revision: i64,
+    /// Why it was refused; else what a transaction did, or nothing for the other commands.
+    pub outcome: Result<Option<Outcome>, Error>,
+}
+
+/// What the state holds for v3 beside its part of users and roles.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct V3State {
+    pub(crate) keyspace: Arc<Keyspace>,
+    pub(crate) held_learners: OrdSet<u64>,
+}
+
+impl V3Write {
+    /// The bytes of what can be large in it.
+    pub fn bytes(&self) -> usize {
+        if let V3Write::Txn(txn) = self {
+            txn.encoded_len()
+        } else {
+            0
+        }
+    }
+
+    /// Whether it may make the keyspace larger.
+    pub fn grows(&self) -> bool {
+        matches!(self, V3Write::Grant { .. }) || matches!(self, V3Write::Txn(txn) if txn.puts())
+    }
+}
+
+impl Store {
+    /// The keys and leases of the v3 API.
+    pub fn v3(&self) -> &Arc<Keyspace> {
+        &self.v3.keyspace
+    }
+
+    /// Puts the keys and leases of another store in place of these. Only for a state that no log has entries for yet.
+    pub fn set_v3(&mut self, keyspace: Keyspace) {
+        self.v3.keyspace = Arc::new(keyspace);
+    }
+
+    /// Whether a member stays without a vote until a client promotes it.
+    pub fn holds_learner(&self, id: u64) -> bool {
+        self.v3.held_learners.contains(&id)
+    }
+
+    /// Whether a command of v3 has left a trace. A state without is stored as members of earlier versions store it.
+    pub(crate) fn has_v3(&self) -> bool {
+        !self.v3.keyspace.is_untouched() || !self.v3.held_learners.is_empty() || self.auth.revision() > 0
+    }
+
+    pub(crate) fn apply_v3(&mut self, command: &V3Command) -> Applied {
+        let outcome = self.write_v3(&command.caller, &command.write);
+        let revision = self.v3.keyspace.revision();
+        Applied {
+            v3: Some(V3Applied { revision, outcome }),
+            ..Applied::default()
+        }
+    }
+
+    fn write_v3(&mut self, caller: &Caller, write: &V3Write) -> Result<Option<Outcome>, Error> {
+        let rights = self.auth.rights(caller)?;
+        let keyspace = &mut self.v3.keyspace;
+        match write {
+            V3Write::Txn(txn) => {
+                rights.check_txn(txn, keyspace)?;
+                return Arc::make_mut(keyspace).txn(txn).map(Some);
+            }
+            V3Write::Grant { id, ttl } => Arc::make_mut(keyspace).grant(*id, *ttl)?,
+            V3Write::Revoke(id) => {
+                rights.check_lease(*id, keyspace)?;
+                Arc::make_mut(keyspace).revoke(*id)?;
+            }
+            V3Write::Compact(revision) => {
+                rights.check_root()?;
+                Arc::make_mut(keyspace).compact(*revision)?;
+            }
+            V3Write::Expire(leases) => {
+                rights.check_root()?;
+                for (id, serial) in leases {
+                    Arc::make_mut(keyspace).expire(*id, *serial);
+                }
+            }
+            V3Write::HoldLearner(id) => {
+                rights.check_root()?;
+                self.v3.held_learners.insert(*id);
+            }
+            V3Write::Users(change) => {
+                rights.check_root()?;
+                self.auth.change_v3(change)?;
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,149 @@
+//! What v3 adds to a snapshot: a header, the permissions of roles, the held learners, the leases, the versions of keys.
+
+use super::codec::message;
+use crate::apply::Store;
+use crate::codec::{Reader, Writer};
+use crate::snapshot::{CHUNK_BYTES, SnapshotError};
+use berth_etcd3::Message as _;
+use berth_etcd3::auth::AuthRoleGetResponse;
+use berth_mvcc::{Builder, Versions};
+use std::sync::Arc;
+
+const TAG_HEADER: u8 = 10;
+const TAG_PERMISSIONS: u8 = 11;
+const TAG_LEARNER: u8 = 12;
+const TAG_LEASE: u8 = 13;
+const TAG_VERSION: u8 = 14;
+
+/// Records of leases that are made at a time.
+const LEASES_AT_A_TIME: usize = 256;
+
+/// Whether a record is one of these.
+pub(crate) fn is_record(tag: u8) -> bool {
+    (TAG_HEADER..=TAG_VERSION).contains(&tag)
+}
+
+/// How far the writing has come.
+#[derive(Debug)]
+pub(crate) enum Records {
+    Header,
+    LeasesAfter(Option<i64>),
+    Versions(Versions),
+}
+
+impl Records {
+    /// Adds some records, and tells how to go on; none after the last.
+    pub(crate) fn fill(self, store: &Store, records: &mut Vec<Vec<u8>>) -> Option<Records> {
+        let keyspace = store.v3();
+        match self {
+            Records::Header => {
+                records.push(record(TAG_HEADER, |out| {
+                    out.signed(keyspace.revision());
+                    out.signed(keyspace.compacted());
+                    out.number(keyspace.grants());
+                    out.number(store.auth.revision());
+                    out.number(keyspace.digest());
+                }));
+                records.extend(store.auth.stored_permissions().map(|(role, permissions)| {
+                    let list = AuthRoleGetResponse {
+                        header: None,
+                        perm: permissions.to_vec(),
+                    };
+                    record(TAG_PERMISSIONS, |out| {
+                        out.bytes(role.as_bytes());
+                        out.bytes(&list.encode_to_vec());
+                    })
+                }));
+                let learners = store.v3.held_learners.iter();
+                records.extend(learners.map(|id| record(TAG_LEARNER, |out| out.number(*id))));
+                Some(Records::LeasesAfter(None))
+            }
+            Records::LeasesAfter(after) => {
+                let mut last = None;
+                for (id, lease) in keyspace.leases_after(after).take(LEASES_AT_A_TIME) {
+                    last = Some(id);
+                    records.push(record(TAG_LEASE, |out| {
+                        out.signed(id);
+                        out.signed(lease.ttl);
+                        out.number(lease.serial);
+                    }));
+                }
+                Some(last.map_or_else(
+                    || Records::Versions(keyspace.stored()),
+                    |_| Records::LeasesAfter(last),
+                ))
+            }
+            Records::Versions(mut versions) => {
+                let mut bytes = 0;
+                while bytes < CHUNK_BYTES as u64 {
+                    let version = versions.next()?;
+                    bytes += version.bytes();
+                    records.push(record(TAG_VERSION, |out| {
+                        out.number(version.order().into());
+                        out.bytes(&version.message().encode_to_vec());
+                    }));
+                }
+                Some(Records::Versions(versions))
+            }
+        }
+    }
+}
+
+fn record(tag: u8, write: impl FnOnce(&mut Writer)) -> Vec<u8> {
+    let mut out = Writer::default();
+    out.byte(tag);
+    write(&mut out);
+    out.finish()
+}
+
+/// What was read of these records so far: the keyspace, and the digest that it has to come to.
+#[derive(Debug, Default)]
+pub(crate) struct Restoring(Option<(Builder, u64)>);
+
+impl Restoring {
+    /// Takes a record, behind its tag.
+    pub(crate) fn take(
+        &mut self,
+        tag: u8,
+        from: &mut Reader<'_>,
+        store: &mut Store,
+    ) -> Result<(), SnapshotError> {
+        match (tag, &mut self.0) {
+            (TAG_HEADER, None) => {
+                let builder = Builder::new(from.signed()?, from.signed()?, from.number()?)?;
+                if !store.auth.restore_revision(from.number()?) {
+                    return Err(SnapshotError::Auth);
+                }
+                self.0 = Some((builder, from.number()?));
+            }
+            (TAG_PERMISSIONS, Some(_)) => {
+                let role = from.text()?;
+                let list: AuthRoleGetResponse = message(from)?;
+                if !store.auth.restore_permissions(&role, list.perm) {
+                    return Err(SnapshotError::Auth);
+                }
+            }
+            (TAG_LEARNER, Some(_)) => drop(store.v3.held_learners.insert(from.number()?)),
+            (TAG_LEASE, Some((builder, _))) => {
+                builder.lease(from.signed()?, from.signed()?, Some(from.number()?))?
+            }
+            (TAG_VERSION, Some((builder, _))) => {
+                let order = u32::try_from(from.number()?).map_err(|_| crate::codec::CodecError::Number)?;
+                builder.version(&message(from)?, order)?;
+            }
+            _ => return Err(SnapshotError::Order { tag }),
+        }
+        Ok(())
+    }
+
+    /// All records are read: the keyspace goes into the state.
+    pub(crate) fn finish(&mut self, store: &mut Store) -> Result<(), SnapshotError> {
+        if let Some((builder, digest)) = self.0.take() {
+            store.v3.keyspace = Arc::new(builder.finish());
+            if store.v3().digest() != digest {
+                return Err(SnapshotError::Hash);
+            }
+        }
+        Ok(())
+    }
+}

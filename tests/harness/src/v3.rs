@@ -1,0 +1,148 @@
+//! etcd's v3 API as JSON, which Berth and etcd both serve.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+
+use crate::http::{Stream, request_within};
+
+/// A client of one member.
+#[derive(Clone, Debug)]
+pub struct V3 {
+    /// The member.
+    pub address: SocketAddr,
+    /// Its token; empty for none.
+    pub token: String,
+    /// How long it waits for an answer, or for the next one of a stream.
+    pub patience: Duration,
+}
+
+/// Bytes as a field has them.
+#[must_use]
+pub fn base64(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+/// The text in a field of bytes; empty if it is missing.
+#[must_use]
+pub fn text_of(field: &Value) -> String {
+    let bytes = BASE64_STANDARD.decode(field.as_str().unwrap_or_default());
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+}
+
+/// The number in a field of 64 bits; 0 if it is missing.
+#[must_use]
+pub fn number_of(field: &Value) -> i64 {
+    field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+impl V3 {
+    /// One without credentials.
+    #[must_use]
+    pub fn new(address: SocketAddr) -> V3 {
+        V3 {
+            address,
+            token: String::new(),
+            patience: Duration::from_secs(30),
+        }
+    }
+
+    /// The answer of the method at `/v3/PATH`.
+    ///
+    /// # Errors
+    /// The store's message, or why no answer came.
+    pub fn call(&self, path: &str, request: &Value) -> Result<Value, String> {
+        let (target, body) = (format!("/v3/{path}"), request.to_string());
+        let answer = request_within(
+            self.address,
+            "POST",
+            &target,
+            &self.headers(),
+            body.as_bytes(),
+            self.patience,
+        );
+        let answer = answer.map_err(|error| format!("no answer: {error}"))?;
+        let document: Value = serde_json::from_slice(&answer.body).map_err(|_| answer.text())?;
+        match document.get("error") {
+            Some(error) => Err(error["message"]
+                .as_str()
+                .or(error.as_str())
+                .unwrap_or_default()
+                .to_owned()),
+            None => Ok(document),
+        }
+    }
+
+    /// The same for a call that has to succeed.
+    ///
+    /// # Panics
+    /// When it fails.
+    pub fn ok(&self, path: &str, request: &Value) -> Value {
+        self.call(path, request)
+            .unwrap_or_else(|error| panic!("{path} {request}: {error}"))
+    }
+
+    /// Writes a key, and gives the revision.
+    ///
+    /// # Errors
+    /// As [`V3::call`].
+    pub fn put(&self, key: &str, value: &str) -> Result<i64, String> {
+        let answer = self.call("kv/put", &json!({"key": base64(key), "value": base64(value)}))?;
+        Ok(number_of(&answer["header"]["revision"]))
+    }
+
+    /// The value of a key, if it is there.
+    ///
+    /// # Errors
+    /// As [`V3::call`].
+    pub fn get(&self, key: &str) -> Result<Option<String>, String> {
+        let answer = self.call("kv/range", &json!({"key": base64(key)}))?;
+        Ok(answer["kvs"].get(0).map(|kv| text_of(&kv["value"])))
+    }
+
+    /// Sends some requests of a stream, and gives its answers as they come.
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub fn stream(&self, path: &str, requests: &[Value]) -> std::io::Result<V3Stream> {
+        let body: String = requests.iter().map(Value::to_string).collect();
+        let stream = Stream::post(
+            self.address,
+            &format!("/v3/{path}"),
+            &self.headers(),
+            &body,
+            self.patience,
+        )?;
+        let read = String::new();
+        Ok(V3Stream { stream, read })
+    }
+
+    fn headers(&self) -> Vec<(&str, &str)> {
+        let token = (!self.token.is_empty()).then_some(("Authorization", self.token.as_str()));
+        token.into_iter().collect()
+    }
+}
+
+/// The answers of a stream: each `result`, and the whole line of an error. They end when none comes in time.
+#[derive(Debug)]
+pub struct V3Stream {
+    stream: Stream,
+    read: String,
+}
+
+impl Iterator for V3Stream {
+    type Item = Value;
+
+    fn next(&mut self) -> Option<Value> {
+        while !self.read.contains('\n') {
+            self.stream.head.header("transfer-encoding")?;
+            self.read += &self.stream.chunk()?;
+        }
+        let line: String = self.read.drain(..=self.read.find('\n')?).collect();
+        let mut document: Value = serde_json::from_str(&line).ok()?;
+        Some(document.get_mut("result").map(Value::take).unwrap_or(document))
+    }
+}
