@@ -13,6 +13,7 @@ mod ttl;
 mod upgrade;
 mod v3;
 mod v3_differential;
+mod v3_errors;
 mod watch;
 mod wire;
 mod wire_bodies;

@@ -121,7 +121,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("berth-harness", &["berth-sdk", "berth-wire"]),
     (
         "berth-bench",
-        &["berth-harness", "berth-scheduler", "berth-sdk", "berth-wire"],
+        &[
+            "berth-etcd3",
+            "berth-grpc",
+            "berth-harness",
+            "berth-scheduler",
+            "berth-sdk",
+            "berth-wire",
+        ],
     ),
     ("xtask", &[]),
 ];
@@ -211,7 +218,7 @@ fn crates_name_only_the_crates_they_may() {
             // The black-box suites hang on the product package as development dependencies.
             let suite = package == "berth"
                 && *development
-                && ["berth-checker", "berth-harness"].contains(&need.as_str());
+                && ["berth-checker", "berth-etcd3", "berth-harness"].contains(&need.as_str());
             // The announcer is tested against a real store.
             let suite = suite || package == "berth-discovery" && *development && need == "berth-node";
             if ours.contains(need.as_str()) && !allowed.contains(&need.as_str()) && !suite {

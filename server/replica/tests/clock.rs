@@ -1,8 +1,10 @@
 //! Leases and the clocks of the members: only the time that passes at the leader counts, as far as it is replicated. A member
 //! knows no wall clock, so setting one can change nothing; its own clock may begin anywhere, and that of a follower may leap.
 
-use berth_replica::{Effect, Input, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role};
-use berth_store::{Key, Kind, Put, WatchId};
+use berth_replica::{
+    Effect, Input, LeaseQuestion, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role,
+};
+use berth_store::{Caller, Key, Kind, Put, V3Command, V3Write, WatchId};
 use std::collections::{BTreeMap, VecDeque};
 
 const MEMBERS: u64 = 3;
@@ -12,6 +14,9 @@ const TICK_MS: u64 = 100;
 /// An expiry is proposed at the first tick at which its key is due.
 const LATEST_MS: u64 = 2 * TICK_MS;
 const HOUR_MS: u64 = 3_600_000;
+/// A lease of v3, and the ticks that it lives.
+const LEASE: i64 = 7;
+const LEASE_TICKS: u64 = 20;
 
 struct Machine {
     replica: Replica,
@@ -19,6 +24,8 @@ struct Machine {
     ahead: u64,
     /// Index, action and key of all events, with the true time.
     events: Vec<(u64, &'static str, String, u64)>,
+    /// For each read of a lease of v3 that was answered: whether the lease was there.
+    renewals: Vec<bool>,
 }
 
 struct Cluster {
@@ -45,6 +52,7 @@ impl Cluster {
             .expect("a sound start"),
             ahead: ahead(id),
             events: Vec::new(),
+            renewals: Vec::new(),
         };
         let mut cluster = Cluster {
             machines: voters.iter().map(|id| (*id, machine(*id))).collect(),
@@ -85,6 +93,10 @@ impl Cluster {
                     let key = event.node.key.to_string();
                     let event = (event.index, event.action.name(), key, self.true_ms);
                     machine.events.push(event);
+                } else if let Effect::LeaseReady { .. } = effect {
+                    machine
+                        .renewals
+                        .push(machine.replica.store().v3().lease(LEASE).is_some());
                 } else if let Effect::Fatal(error) = effect {
                     panic!("member {id}: {error}");
                 }
@@ -273,4 +285,91 @@ fn nothing_expires_while_it_cannot_be_renewed() {
     assert_eq!(gone(&cluster), 0);
     ticks(&mut cluster, 3);
     assert_eq!(gone(&cluster), 3, "at each of the members");
+}
+
+impl Cluster {
+    /// One with the lease, its leader and a follower.
+    fn with_lease() -> (Cluster, u64, u64) {
+        let mut cluster = Cluster::new(1, |_| 0);
+        let leader = cluster.await_leader();
+        let write = V3Write::Grant {
+            id: LEASE,
+            ttl: (LEASE_TICKS * TICK_MS / 1_000).cast_signed(),
+        };
+        let command = Kind::V3(V3Command {
+            caller: Caller::Anonymous,
+            write,
+        })
+        .into();
+        cluster.step(
+            leader,
+            Input::Propose {
+                id: RequestId(0),
+                command,
+            },
+        );
+        cluster.deliver();
+        (cluster, leader, leader % MEMBERS + 1)
+    }
+
+    fn renew(&mut self, at: u64) {
+        self.requests += 1;
+        let (id, question) = (
+            RequestId(self.requests),
+            LeaseQuestion {
+                lease: LEASE,
+                renews: true,
+            },
+        );
+        self.step(at, Input::LeaseRead { id, question });
+    }
+
+    /// Ticks until the lease has ended.
+    fn outlive_lease(&mut self, at: u64) -> u64 {
+        let ended = (1..100).find(|_| {
+            self.tick();
+            self.machines[&at].replica.store().v3().lease(LEASE).is_none()
+        });
+        ended.expect("the lease ends")
+    }
+}
+
+#[test]
+fn a_lease_of_v3_lives_its_whole_time_after_a_renewal_that_is_in_no_log() {
+    let (mut cluster, leader, follower) = Cluster::with_lease();
+    let last = cluster.machines[&leader].replica.status().last;
+    (0..LEASE_TICKS).for_each(|_| cluster.tick());
+    cluster.renew(follower);
+    cluster.deliver();
+    assert_eq!(cluster.machines[&follower].renewals, [true]);
+    assert_eq!(cluster.machines[&leader].replica.status().last, last);
+    assert_eq!(cluster.outlive_lease(follower), LEASE_TICKS + 1);
+}
+
+#[test]
+fn a_lease_whose_end_is_proposed_is_not_called_renewed() {
+    let (mut cluster, leader, follower) = Cluster::with_lease();
+    (0..LEASE_TICKS).for_each(|_| cluster.tick());
+    cluster.true_ms += TICK_MS;
+    cluster.step(leader, Input::Tick);
+    // The entry is slow; heartbeats, which confirm a round, are not.
+    let slow = std::mem::take(&mut cluster.wire);
+    assert!(slow.iter().any(|message| !message.entries.is_empty()));
+    cluster.renew(follower);
+    cluster.renew(leader);
+    cluster.deliver();
+    cluster.wire = slow;
+    cluster.deliver();
+    assert_eq!(
+        [leader, follower].map(|at| cluster.machines[&at].renewals.clone()),
+        [[false], [false]]
+    );
+}
+
+/// etcd-io/etcd#15247.
+#[test]
+fn time_in_which_the_leader_stood_still_does_not_count_against_a_lease() {
+    let (mut cluster, leader, _) = Cluster::with_lease();
+    cluster.true_ms += HOUR_MS;
+    assert_eq!(cluster.outlive_lease(leader), LEASE_TICKS);
 }

@@ -94,6 +94,8 @@ impl Cluster {
                     }
                     Effect::Reply(_)
                     | Effect::ReadReady { .. }
+                    | Effect::LeaseReady { .. }
+                    | Effect::Retired(_)
                     | Effect::ReadFailed { .. }
                     | Effect::WatchOpened { .. }
                     | Effect::Notify { .. }

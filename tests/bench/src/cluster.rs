@@ -107,7 +107,7 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     for _ in 0..kills {
         let leader = ours.leader();
         let clients = ours.clients();
-        gaps.push(gap(&clients, leader, || ours.kill(leader))?);
+        gaps.push(gap(write, &clients, leader, || ours.kill(leader))?);
         ours.restart(leader);
         ours.wait_healthy(leader);
     }
@@ -117,9 +117,9 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     let mut their_gaps = Vec::new();
     for _ in 0..kills {
         let leader = theirs.leader();
-        their_gaps.push(gap(&clients, leader, || theirs.kill(leader))?);
+        their_gaps.push(gap(write, &clients, leader, || theirs.kill(leader))?);
         theirs.restart(leader);
-        calm(&clients, leader)?;
+        calm(write, &clients, leader)?;
     }
     let quantile = |gaps: &mut Vec<Duration>, share: usize| {
         gaps.sort_unstable();
@@ -138,6 +138,9 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes at a member, and tells whether that was acknowledged.
+type Write = fn(SocketAddr) -> bool;
+
 fn write(address: SocketAddr) -> bool {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request_within(address, "PUT", "/v2/keys/gap", &form, b"value=1", PATIENCE)
@@ -145,7 +148,7 @@ fn write(address: SocketAddr) -> bool {
 }
 
 /// Writes at one member until that went well for a while.
-fn calm(clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
+pub(crate) fn calm(write: Write, clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
     let begun = Instant::now();
     let mut since = Instant::now();
     while since.elapsed() < CALM {
@@ -158,8 +161,13 @@ fn calm(clients: &[SocketAddr], at: usize) -> anyhow::Result<()> {
 }
 
 /// The time from a kill to the first acknowledged write at one of the others.
-fn gap(clients: &[SocketAddr], leader: usize, kill: impl FnOnce()) -> anyhow::Result<Duration> {
-    calm(clients, leader)?;
+pub(crate) fn gap(
+    write: Write,
+    clients: &[SocketAddr],
+    leader: usize,
+    kill: impl FnOnce(),
+) -> anyhow::Result<Duration> {
+    calm(write, clients, leader)?;
     kill();
     let killed = Instant::now();
     for at in (0..clients.len()).cycle().filter(|at| *at != leader) {

@@ -26,6 +26,7 @@ mod registered;
 mod sizes;
 mod soak;
 mod store;
+mod v3;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -34,17 +35,19 @@ use anyhow::Context;
 use containers::Part;
 use figures::rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (store, watches included, and containers without a word)";
+const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (store, watches included, and containers without a word)";
 
 fn main() -> ExitCode {
-    if let Some(folder) = std::env::var_os("BERTH_PEERS") {
-        berth_harness::take_peers_from(folder.into());
-    }
+    let newest = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
     let words: Vec<String> = std::env::args().skip(1).collect();
+    if let Some(folder) = newest.clone().filter(|_| words != ["v3"]) {
+        berth_harness::take_peers_from(folder);
+    }
     let done = match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => store::run().and_then(|()| containers::run(Part::All)),
         ["store"] => store::run(),
         ["watches"] => store::watches(),
+        ["v3"] => v3::run(newest.as_deref()),
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
         ["kills"] => cluster::kills(rounds(cluster::KILLS)),

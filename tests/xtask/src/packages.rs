@@ -90,6 +90,7 @@ pub(crate) const FOR_BENCHMARKS: &[Package] = &[
     SKOPEO,
     UMOCI,
     package("dnsmasq-base", "/usr/sbin/dnsmasq"),
+    package("nghttp2-client", "/usr/bin/h2load"),
     package("unbound", "/usr/sbin/unbound"),
     package("wrk", "/usr/bin/wrk"),
 ];

@@ -1,0 +1,230 @@
+//! Commands and snapshots of v3: they come back from their bytes, and bytes that nobody meant do no harm.
+
+#![allow(
+    clippy::unwrap_used,
+    reason = "the lint spares test functions, but not what they call"
+)]
+
+#[path = "../../../tests/fuzz/mutate.rs"]
+mod mutate;
+
+use berth_etcd3::Error;
+use berth_etcd3::auth::Permission;
+use berth_etcd3::kv::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use berth_store::{Caller, Command, Kind, Store, UserChange, V3_LEVEL, V3Command, V3Write, restore};
+use mutate::{Mutator, Naming, ROUNDS, rounds};
+
+fn put(key: &'static str, lease: i64) -> V3Write {
+    let (key, value) = (key.into(), "value".into());
+    V3Write::Txn(TxnRequest::only(PutRequest {
+        key,
+        value,
+        lease,
+        ..PutRequest::default()
+    }))
+}
+
+fn command(caller: Caller, write: V3Write) -> Command {
+    Kind::V3(V3Command { caller, write }).into()
+}
+
+fn user_changes() -> [UserChange; 15] {
+    let text = str::to_owned;
+    let range = |key: &'static str| Permission {
+        perm_type: 2,
+        key: key.into(),
+        range_end: "z".into(),
+    };
+    [
+        UserChange::AddUser {
+            name: text("root"),
+            hash: text("1"),
+        },
+        UserChange::ChangePassword {
+            name: text("root"),
+            hash: text("2"),
+        },
+        UserChange::AddUser {
+            name: text("gone"),
+            hash: text("3"),
+        },
+        UserChange::DeleteUser(text("gone")),
+        UserChange::AddRole(text("app")),
+        UserChange::AddRole(text("root")),
+        UserChange::GrantPermission(text("app"), range("a")),
+        UserChange::GrantPermission(text("app"), range("b")),
+        UserChange::RevokePermission(text("app"), range("a")),
+        UserChange::GrantRole {
+            user: text("root"),
+            role: text("app"),
+        },
+        UserChange::RevokeRole {
+            user: text("root"),
+            role: text("app"),
+        },
+        UserChange::GrantRole {
+            user: text("root"),
+            role: text("root"),
+        },
+        UserChange::Disable,
+        UserChange::Enable,
+        UserChange::DeleteRole(text("guest")),
+    ]
+}
+
+/// One of every kind; none is refused.
+fn commands() -> Vec<Command> {
+    let txn = TxnRequest {
+        compare: vec![Compare {
+            key: "a".into(),
+            version: Some(1),
+            ..Compare::default()
+        }],
+        success: vec![
+            TxnRequest::only(DeleteRangeRequest {
+                key: "a".into(),
+                ..DeleteRangeRequest::default()
+            })
+            .into(),
+        ],
+        failure: vec![
+            RangeRequest {
+                key: "a".into(),
+                revision: 2,
+                ..RangeRequest::default()
+            }
+            .into(),
+        ],
+    };
+    let writes = [1, 2, -3]
+        .map(|id| V3Write::Grant { id, ttl: 5 })
+        .into_iter()
+        .chain([
+            put("old", -3),
+            put("a", 0),
+            put("b", 1),
+            V3Write::Txn(txn),
+            V3Write::Compact(5),
+            put("b", 2),
+            V3Write::Revoke(1),
+            V3Write::Expire(vec![(2, 2), (-3, 99)]),
+            V3Write::HoldLearner(u64::MAX),
+        ]);
+    let callers = [Caller::Cluster, Caller::Certified("root".to_owned())]
+        .into_iter()
+        .cycle();
+    callers
+        .zip(writes.chain(user_changes().map(V3Write::Users)))
+        .map(|(caller, write)| command(caller, write))
+        .collect()
+}
+
+fn apply(store: &mut Store, command: &Command) -> Result<(), Error> {
+    store.apply(command).unwrap().v3.unwrap().outcome.map(drop)
+}
+
+fn state() -> Store {
+    let mut store = Store::new();
+    commands()
+        .iter()
+        .for_each(|command| apply(&mut store, command).unwrap());
+    store
+}
+
+fn joined(store: &Store) -> Vec<u8> {
+    store.chunks().flat_map(|(_, chunk)| chunk).collect()
+}
+
+#[test]
+fn a_member_that_restores_a_snapshot_at_any_step_goes_on_like_the_others() {
+    let (mut whole, mut restored) = (Store::new(), Store::new());
+    for command in commands() {
+        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        let before = whole.digest();
+        assert_eq!(
+            (apply(&mut whole, &command), apply(&mut restored, &command)),
+            (Ok(()), Ok(()))
+        );
+        restored = restore(restored.chunks()).unwrap();
+        assert!(
+            whole.digest() == restored.digest() && whole.digest() != before,
+            "{command:?}"
+        );
+    }
+    assert_eq!((restored.level(), restored.index()), (V3_LEVEL, 0));
+    assert!(
+        restored.v3().get(b"old").is_some(),
+        "the end of an earlier lease with its id does not count"
+    );
+    assert_eq!(
+        apply(&mut restored, &command(Caller::Anonymous, put("a", 0))),
+        Err(Error::UserEmpty)
+    );
+}
+
+#[test]
+fn a_refused_command_leaves_a_state_that_older_members_read() {
+    let mut store = Store::new();
+    assert_eq!(
+        apply(&mut store, &command(Caller::Anonymous, put("a", 7))),
+        Err(Error::LeaseNotFound)
+    );
+    assert_eq!(
+        (joined(&store), store.digest()),
+        (joined(&Store::new()), Store::new().digest())
+    );
+}
+
+#[test]
+fn a_password_that_was_changed_meanwhile_writes_nothing() {
+    let mut store = state();
+    let before = Caller::logged_in(store.auth().user("root").unwrap());
+    let (name, hash) = ("root".to_owned(), "4".to_owned());
+    apply(
+        &mut store,
+        &command(
+            before.clone(),
+            V3Write::Users(UserChange::ChangePassword { name, hash }),
+        ),
+    )
+    .unwrap();
+    assert_eq!(
+        apply(&mut store, &command(before, put("a", 0))),
+        Err(Error::InvalidAuthToken)
+    );
+}
+
+#[test]
+fn changed_commands_leave_a_state_that_can_be_stored() {
+    let seeds = commands().iter().map(Command::encode).collect();
+    let words: &[&[u8]] = &[b"\0", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", b"root"];
+    let (mut inputs, mut store) = (Mutator::new("v3-command", seeds, words, 1 << 10), state());
+    for round in 0..rounds(ROUNDS) {
+        let input = inputs.next();
+        let _naming = Naming { round, input: &input };
+        if let Ok(command) = Command::decode(&input) {
+            assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+            drop(store.apply(&command));
+        }
+        if round % 500 == 0 {
+            assert_eq!(restore(store.chunks()).unwrap().digest(), store.digest());
+            store = state();
+        }
+    }
+}
+
+#[test]
+fn no_changed_snapshot_is_taken_for_a_state() {
+    let original = joined(&state());
+    let mut inputs = Mutator::new(
+        "v3-snapshot",
+        vec![original.clone()],
+        &[b"\x0a", b"\x0e"],
+        4 << 10,
+    );
+    for round in 0..rounds(ROUNDS) {
+        let input = inputs.next();
+        let _naming = Naming { round, input: &input };
+        assert_eq!(restore([([0; 8], &input)]).is_ok(), input == original);
+    }
+}

@@ -1,0 +1,132 @@
+//! Loads that need a client of gRPC: many keys, a list of all, many watchers.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use berth_etcd3::kv::{PutResponse, RangeRequest, RangeResponse};
+use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
+use berth_etcd3::{Bytes, Message};
+use berth_grpc::{Messages, framed};
+use futures_util::future::try_join_all;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+
+use super::put;
+
+/// Connections of watchers, the watches on each, and the writes that all of them hear of.
+const WATCHERS: (usize, usize) = (100, 10);
+const WRITES: usize = 2_000;
+/// Writes on their way at a time: to the watched key, and of new keys.
+const WRITERS: usize = 16;
+const FILLERS: usize = 64;
+const LONGEST: Duration = Duration::from_secs(300);
+
+#[derive(Clone)]
+struct Connection(http2::SendRequest<Full<Bytes>>);
+
+impl Connection {
+    async fn to(address: SocketAddr) -> anyhow::Result<Connection> {
+        let socket = tokio::net::TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
+        tokio::spawn(connection);
+        Ok(Connection(sender))
+    }
+
+    async fn call(&mut self, method: &str, messages: Bytes) -> anyhow::Result<Messages<Incoming>> {
+        let request = hyper::Request::post(format!("http://bench/etcdserverpb.{method}"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        let answer = self.0.send_request(request.body(Full::new(messages))?).await?;
+        Ok(Messages::new(answer.into_body()))
+    }
+
+    /// Writes keys, some at a time.
+    async fn write(&self, writes: usize, at_a_time: usize, key: fn(usize) -> String) -> anyhow::Result<()> {
+        let writers = (0..at_a_time).map(async |first| {
+            let mut own = self.clone();
+            for number in (first..writes).step_by(at_a_time) {
+                let mut answer = own.call("KV/Put", framed(&put(key(number)))).await?;
+                next::<PutResponse>(&mut answer).await?;
+                // An answer that is dropped before its end would be cancelled.
+                drop(answer.next::<PutResponse>().await);
+            }
+            anyhow::Ok(())
+        });
+        tokio::time::timeout(LONGEST, try_join_all(writers)).await??;
+        Ok(())
+    }
+}
+
+async fn next<M: Message + Default>(messages: &mut Messages<Incoming>) -> anyhow::Result<M> {
+    let message = messages.next().await.map_err(anyhow::Error::msg)?;
+    message.context("a call has failed")
+}
+
+pub(super) async fn fill(address: SocketAddr, keys: usize) -> anyhow::Result<()> {
+    let connection = Connection::to(address).await?;
+    connection
+        .write(keys, FILLERS, |number| format!("/bench/{number:08}"))
+        .await
+}
+
+/// How many keys a list of all has.
+pub(super) async fn list(address: SocketAddr) -> anyhow::Result<usize> {
+    let all = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..RangeRequest::default()
+    };
+    let mut answer = Connection::to(address)
+        .await?
+        .call("KV/Range", framed(&all))
+        .await?;
+    Ok(next::<RangeResponse>(&mut answer).await?.kvs.len())
+}
+
+/// Events a second that reach the watchers of one key, from the first write to the last event.
+pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
+    let create = WatchRequest {
+        create_request: Some(WatchCreateRequest {
+            key: "key".into(),
+            ..WatchCreateRequest::default()
+        }),
+        ..WatchRequest::default()
+    };
+    let mut readers = Vec::new();
+    for _ in 0..WATCHERS.0 {
+        let mut connection = Connection::to(address).await?;
+        let mut answers = connection
+            .call("Watch/Watch", framed(&create).repeat(WATCHERS.1).into())
+            .await?;
+        for _ in 0..WATCHERS.1 {
+            ensure!(
+                next::<WatchResponse>(&mut answers).await?.created,
+                "a watch was not made"
+            );
+        }
+        readers.push(tokio::spawn(async move {
+            let mut events = 0;
+            while events < WRITES * WATCHERS.1 {
+                events += next::<Counted>(&mut answers).await?.events.len();
+            }
+            anyhow::Ok(connection)
+        }));
+    }
+    let (writer, begun) = (Connection::to(address).await?, Instant::now());
+    writer.write(WRITES, WRITERS, |_| "key".to_owned()).await?;
+    for read in tokio::time::timeout(LONGEST, try_join_all(readers)).await?? {
+        read?;
+    }
+    Ok((WRITES * WATCHERS.0 * WATCHERS.1) as f64 / begun.elapsed().as_secs_f64())
+}
+
+/// An answer on a watch whose events are counted and not read, so that the client costs less than the server.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Counted {
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    events: Vec<Bytes>,
+}

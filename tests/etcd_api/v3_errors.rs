@@ -1,0 +1,35 @@
+//! The errors of v3 against etcd's own table, which Debian has as source.
+
+use berth_etcd3::Error;
+
+const TABLE: &str = "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes/error.go";
+
+/// Those that 3.5 has added, or has given another code.
+const NEWER: [Error; 3] = [
+    Error::InvalidSortOption,
+    Error::PermissionNotGiven,
+    Error::NotCapable,
+];
+
+#[test]
+fn every_error_has_etcds_code_and_text() {
+    let table = std::fs::read_to_string(TABLE).unwrap();
+    let shared = Error::ALL
+        .iter()
+        .filter(|error| error.text().starts_with("etcdserver: ") && !NEWER.contains(error));
+    assert!(shared.clone().count() > 40);
+    for error in shared {
+        let code = match error.code() {
+            3 => "InvalidArgument",
+            5 => "NotFound",
+            7 => "PermissionDenied",
+            8 => "ResourceExhausted",
+            9 => "FailedPrecondition",
+            11 => "OutOfRange",
+            14 => "Unavailable",
+            16 => "Unauthenticated",
+            other => panic!("{error:?} has the code {other}"),
+        };
+        assert!(table.contains(&format!("codes.{code}, \"{error}\"")), "{error:?}");
+    }
+}
