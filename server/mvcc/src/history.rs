@@ -72,11 +72,6 @@ impl History {
         self.held - self.freed
     }
 
-    /// Those that a compaction at `revision` would leave.
-    pub(crate) fn bytes_after(&self, revision: i64) -> u64 {
-        self.held - self.held_through(revision)
-    }
-
     fn held_through(&self, revision: i64) -> u64 {
         let last = self.place(revision.saturating_add(1)).checked_sub(1);
         last.map_or(self.freed, |last| self.slots[last].held.max(self.freed))

@@ -10,6 +10,9 @@ use std::fmt;
 /// The revision of a store that nobody has written to.
 pub(crate) const FIRST_REVISION: i64 = 1;
 
+/// What a version takes more in memory than in a snapshot.
+const UNSTORED_BYTES: u64 = 175;
+
 /// Keys, their history and their leases at one point of the log. A clone is cheap.
 #[derive(Clone)]
 pub struct Keyspace {
@@ -110,9 +113,15 @@ impl Keyspace {
         self.live_bytes + self.history.bytes() + self.leases.bytes()
     }
 
-    /// The part of [`Keyspace::bytes`] that is history after a compaction at this revision.
-    pub fn history_bytes_after(&self, revision: i64) -> u64 {
-        self.history.bytes_after(revision)
+    /// About what a snapshot takes for it, in bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        let versions = self.live.len().max(self.history.len()) as u64;
+        self.bytes().saturating_sub(versions * UNSTORED_BYTES)
+    }
+
+    /// The part of [`Keyspace::bytes`] that a compaction at the newest revision would free.
+    pub fn history_bytes(&self) -> u64 {
+        self.history.bytes()
     }
 
     /// Counters of writes.

@@ -19,6 +19,7 @@ mod identity;
 mod known_peers;
 mod log;
 mod prepare;
+mod snapshot_file;
 mod snapshots;
 mod stats;
 #[cfg(test)]

@@ -611,7 +611,7 @@ impl Replica {
             // A member that joins has nothing yet that a snapshot could start from.
             return;
         }
-        let due = self.snapshots.begin(self.applied, self.store.v3().bytes());
+        let due = self.snapshots.begin(self.applied, self.store.v3().stored_bytes());
         let wanted = self.consensus.log().snapshot_wanted() && self.applied > 0;
         if !due && !wanted {
             return;

@@ -1,4 +1,6 @@
 //! Connections that speak HTTP/2. They carry gRPC and nothing else.
+//!
+//! Pings of clients are always answered. The member sends none: TCP finds out when a client is gone.
 
 use crate::clients::listener::Phase;
 use crate::http::pace::{HEAD_MS, Paced};
@@ -8,7 +10,7 @@ use crate::v2::App;
 use crate::v3::grpc;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +21,6 @@ use tokio::time::timeout;
 const MAX_CALLS: u32 = 10_000;
 /// The longest head of a request, in bytes; a longer one is refused by the protocol's own means.
 const MAX_HEAD_BYTES: u32 = 16 << 10;
-/// A client of which nothing is heard for so long gets a ping, as from etcd. Its own pings are always answered.
-const SILENCE: Duration = Duration::from_secs(2 * 3_600);
 /// What a call may have encoded ahead of its connection.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
@@ -59,8 +59,6 @@ pub(crate) async fn serve<S: Socket>(io: Paced<S>, app: &Arc<App>, phase: &mut w
         }
     });
     let connection = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .keep_alive_interval(SILENCE)
         .max_concurrent_streams(MAX_CALLS)
         // A client may cancel all of its calls at once.
         .max_pending_accept_reset_streams(MAX_CALLS as usize)

@@ -1,20 +1,22 @@
-//! Snapshots of the state on disk. Each is a generation: a directory with a sled database and a manifest, built under another
+//! Snapshots of the state on disk. Each is a generation: a directory with the state and a manifest, built under another
 //! name, made durable, renamed, and from then on only read. The newest two are kept.
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::{DiskError, corrupt, failed};
-use crate::disk::files;
+use crate::disk::{files, snapshot_file};
 use berth_replica::wal::{Generations, Position, SavedSnapshots};
 use berth_replica::{Roster, SnapshotMark};
-use berth_store::{FIRST_LEVEL, Restorer, Store};
+use berth_store::{FIRST_LEVEL, Restorer, Store, V3_LEVEL};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How a generation is laid out. Another number is refused.
-const GENERATION_VERSION: u64 = 1;
+/// How a generation is laid out; another number is refused. The state is in a sled database, which members of all versions read.
+const IN_DATABASE: u64 = 1;
+/// The state is in a plain file. That is written once the log has commands of v3, at which earlier versions end anyway.
+const IN_FILE: u64 = 2;
 
 const NAME: &str = "berth-snapshot";
 
@@ -193,39 +195,50 @@ fn engine(path: &Path) -> impl Fn(sled::Error) -> DiskError {
     }
 }
 
-/// Builds a generation, durable but for its name.
-fn build(generation: &Path, mark: &SnapshotMark, store: &Store) -> Result<(), DiskError> {
-    let snapshot = database(generation);
-    files::make_dir(generation)?;
+fn write_database(snapshot: &Path, store: &Store) -> Result<(), DiskError> {
     // sled does not get by with a full disk, so it is not let near one.
     let bytes: u64 = store.chunks().map(|(_, chunk)| chunk.len() as u64).sum();
-    if files::free_bytes(generation)? < bytes * DATABASE_FACTOR + DATABASE_BYTES {
-        return Err(DiskError::NoRoom { path: snapshot });
+    if files::free_bytes(files::parent_of(snapshot))? < bytes * DATABASE_FACTOR + DATABASE_BYTES {
+        return Err(DiskError::NoRoom {
+            path: snapshot.to_path_buf(),
+        });
     }
     {
-        let db = open_database(&snapshot)?;
+        let db = open_database(snapshot)?;
         for (number, chunk) in store.chunks() {
-            db.insert(number, chunk).map_err(engine(&snapshot))?;
+            db.insert(number, chunk).map_err(engine(snapshot))?;
         }
-        db.flush().map_err(engine(&snapshot))?;
+        db.flush().map_err(engine(snapshot))?;
     }
     // Opening it again proves that it can be read, and lets sled write now the files that it makes at a first opening:
     // from then on its files do not change, and their checksums hold.
-    let read = read_snapshot(&snapshot)?;
+    let read = read_snapshot(snapshot)?;
     if read.digest() != store.digest() {
         return Err(corrupt(
-            &snapshot,
+            snapshot,
             0,
             "the snapshot is not the state it was made from",
         ));
     }
+    Ok(())
+}
+
+/// Builds a generation, durable but for its name.
+fn build(generation: &Path, mark: &SnapshotMark, store: &Store) -> Result<(), DiskError> {
+    let snapshot = database(generation);
+    files::make_dir(generation)?;
+    let version = if mark.level.max(store.level()) >= V3_LEVEL {
+        snapshot_file::write(&snapshot, store).map(|()| IN_FILE)
+    } else {
+        write_database(&snapshot, store).map(|()| IN_DATABASE)
+    }?;
     if mark.level > FIRST_LEVEL {
         ChecksummedFile::new(LEVEL, LEVEL_VERSION)
             .line(LEVEL, mark.level)
             .write(&generation.join(LEVEL))?;
     }
     files::sync_tree(generation)?;
-    let mut document = ChecksummedFile::new(NAME, GENERATION_VERSION)
+    let mut document = ChecksummedFile::new(NAME, version)
         .line("index", mark.index)
         .line("term", mark.term)
         .line("digest", format_args!("{:016x}", store.digest()));
@@ -281,14 +294,25 @@ fn checksums(snapshot: &Path) -> Result<BTreeMap<String, (u64, u32)>, DiskError>
 
 #[derive(Debug, Default)]
 struct Manifest {
+    version: u64,
     mark: SnapshotMark,
     digest: u64,
     files: BTreeMap<String, (u64, u32)>,
 }
 
 fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
-    let mut manifest = Manifest::default();
-    for (word, rest) in checksummed_file::read(path, NAME, GENERATION_VERSION)? {
+    let read = |version| checksummed_file::read(path, NAME, version).map(|lines| (version, lines));
+    let (version, lines) = match read(IN_FILE) {
+        Err(DiskError::Version {
+            found: IN_DATABASE, ..
+        }) => read(IN_DATABASE),
+        newest => newest,
+    }?;
+    let mut manifest = Manifest {
+        version,
+        ..Manifest::default()
+    };
+    for (word, rest) in lines {
         let read = match word.as_str() {
             "index" => rest.parse().map(|index| manifest.mark.index = index).ok(),
             "term" => rest.parse().map(|term| manifest.mark.term = term).ok(),
@@ -361,7 +385,11 @@ fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), 
     if found != manifest.files {
         return Err(corrupt(&snapshot, 0, "the checksums of its files do not match"));
     }
-    let store = read_snapshot(&snapshot)?;
+    let store = if manifest.version == IN_FILE {
+        snapshot_file::read(&snapshot)
+    } else {
+        read_snapshot(&snapshot)
+    }?;
     if store.digest() != manifest.digest {
         return Err(corrupt(
             &snapshot,

@@ -111,7 +111,7 @@ impl Call {
             if handle.cluster.without_level(V3_LEVEL, V3_LEVEL).is_some() {
                 break;
             }
-            tokio::time::sleep(MEETING_LOOK).await;
+            Box::pin(tokio::time::sleep(MEETING_LOOK)).await;
         }
         Err(Error::NotCapable.into())
     }
@@ -179,10 +179,18 @@ impl Call {
     /// it refuses.
     pub(super) async fn permit(&self, check: impl Check) -> Result<(Caller, Arc<Published>), Failure> {
         match self.judge(&check).await {
-            Err(refusal) if self.catch_up().await.is_err() => Err(refusal),
-            Err(_) => self.judge(&check).await,
+            Err(refusal) => Box::pin(self.judge_again(&check, refusal)).await,
             permitted => permitted,
         }
+    }
+
+    async fn judge_again(
+        &self,
+        check: &impl Check,
+        refusal: Failure,
+    ) -> Result<(Caller, Arc<Published>), Failure> {
+        self.catch_up().await.map_err(|_| refusal)?;
+        self.judge(check).await
     }
 
     /// The state for a read, and who may read it.

@@ -80,7 +80,7 @@ impl Compactor {
                 .rfind(|(at, _)| now - at >= age)
                 .map(|(_, then)| *then)
         };
-        let history = keyspace.history_bytes_after(0);
+        let history = keyspace.history_bytes();
         let wanted = match self.policy {
             AutoCompaction::Never => None,
             AutoCompaction::Revisions(count) => Some(revision.saturating_sub_unsigned(count)),

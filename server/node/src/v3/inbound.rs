@@ -50,14 +50,14 @@ impl Inbound {
                     return Ok((messages.next().await?.ok_or_else(missing)?, None));
                 }
                 let reserved = handle.reserve(length)?;
-                let message = in_time(messages.next()).await??.ok_or_else(missing)?;
+                let message = Box::pin(in_time(messages.next())).await??.ok_or_else(missing)?;
                 Ok((message, Some(reserved)))
             }
             Inbound::Json(incoming, _) => {
                 // Base64 makes four bytes of three.
                 let most = most / 3 * 4;
                 let reserved = handle.reserve(body::expected_within(&incoming, most))?;
-                let document = in_time(body::read_within(incoming, false, most)).await?;
+                let document = Box::pin(in_time(body::read_within(incoming, false, most))).await?;
                 let document = document.map_err(|error| match error {
                     FormError::TooLarge => Failure::from(Error::RequestTooLarge),
                     FormError::Cut => unreadable("the request ends too early"),

@@ -8,16 +8,17 @@ use berth_etcd3::kv::{
     CompactionRequest, DeleteRangeRequest, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 use berth_etcd3::{Done, Error, Message as _, ResponseHeader};
-use berth_mvcc::{Keyspace, Outcome, check_txn};
+use berth_mvcc::{Answer, Keyspace, Outcome, Version, check_txn};
 use berth_store::{Rights, V3Write};
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Failure> {
-    let (header, outcome) = run(&call, TxnRequest::only(request)).await?;
-    let mut txn = outcome.response(header)?;
-    let put = txn.responses.pop().and_then(|response| response.response_put);
+    let (header, mut outcome) = run(&call, TxnRequest::only(request)).await?;
+    let Some((_, Answer::Put(previous))) = outcome.answers.pop() else {
+        return Err(Error::Timeout.into());
+    };
     Ok(PutResponse {
-        header: txn.header,
-        prev_kv: put.and_then(|put| put.prev_kv),
+        header: Some(header),
+        prev_kv: previous.as_ref().map(Version::message),
     })
 }
 
@@ -55,17 +56,21 @@ async fn reply<A: Wire>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> 
 
 /// Runs a transaction: through the log if it may write, else on the published state.
 pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome), Failure> {
-    let limits = call.shared().limits.v3;
-    check_txn(&txn, limits.txn_ops)?;
-    let may_run = |rights: &Rights<'_>, keyspace: &Keyspace| rights.check_txn(&txn, keyspace);
-    if txn.writes() {
-        if txn.encoded_len() > limits.request_bytes {
-            return Err(Error::RequestTooLarge.into());
-        }
-        let (caller, _) = call.permit(may_run).await?;
-        let Written { header, outcome } = call.write(caller, V3Write::Txn(txn)).await?;
-        return Ok((header, outcome.ok_or(Error::Timeout)?));
+    check_txn(&txn, call.shared().limits.v3.txn_ops)?;
+    if !txn.writes() {
+        return Box::pin(read(call, txn)).await;
     }
+    if txn.encoded_len() > call.shared().limits.v3.request_bytes {
+        return Err(Error::RequestTooLarge.into());
+    }
+    let may_run = |rights: &Rights<'_>, keyspace: &Keyspace| rights.check_txn(&txn, keyspace);
+    let (caller, _) = call.permit(may_run).await?;
+    let Written { header, outcome } = call.write(caller, V3Write::Txn(txn)).await?;
+    Ok((header, outcome.ok_or(Error::Timeout)?))
+}
+
+async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome), Failure> {
+    let may_run = |rights: &Rights<'_>, keyspace: &Keyspace| rights.check_txn(&txn, keyspace);
     let is_loose =
         |operation: Operation<'_>| matches!(operation, Operation::Range(range) if range.serializable);
     let freshness = if txn.any(&mut { is_loose }) && !txn.any(&mut |operation| !is_loose(operation)) {

@@ -238,9 +238,9 @@ fn a_snapshot_of_a_newer_version_is_refused() {
     });
     let manifest = scratch.snapshot(5, 1).join("manifest");
     let text = fs::read_to_string(&manifest).unwrap();
-    fs::write(&manifest, text.replace("berth-snapshot 1", "berth-snapshot 2")).unwrap();
+    fs::write(&manifest, text.replace("berth-snapshot 1", "berth-snapshot 3")).unwrap();
     let refused = scratch.try_open().map(|opened| opened.recovered.entries.len());
-    assert!(matches!(refused, Err(DiskError::Version { path, found: 2, known: 1 }) if path == manifest));
+    assert!(matches!(refused, Err(DiskError::Version { path, found: 3, known: 2 }) if path == manifest));
 }
 
 #[test]
@@ -335,4 +335,23 @@ fn snapshots_are_saved_while_the_log_is_written() {
     let recovered = scratch.recovered();
     check_snapshot(&recovered, 5);
     assert_eq!(recovered.entries, entries(6..=200, 1));
+}
+
+#[test]
+fn with_v3_a_snapshot_is_a_plain_file_and_a_damaged_one_leads_back_to_the_database() {
+    let scratch = Scratch::new();
+    let with_v3 = SnapshotMark {
+        level: berth_store::V3_LEVEL,
+        ..mark(2_000, 1)
+    };
+    scratch.fill(|disk| {
+        disk.persist(&batch(entries(1..=2_000, 1), Some(hard_state(1, 1, 2_000))))
+            .unwrap();
+        save(disk, &mark(100, 1), &store(100));
+        save(disk, &with_v3, &store(2_000));
+    });
+    let (found, state) = scratch.open().recovered.snapshot.unwrap();
+    assert_eq!((found, state.digest()), (with_v3, store(2_000).digest()));
+    flip(&scratch.snapshot(2_000, 1).join("image/chunks"), 9_000, 4);
+    check_snapshot(&scratch.open().recovered, 100);
 }
