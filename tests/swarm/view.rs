@@ -170,3 +170,23 @@ fn the_keys_are_those_of_the_cluster_on_every_host() {
     ]);
     expect_key(&hosts, 0, "services/web/80-tcp", "192.0.2.4:8000");
 }
+
+#[test]
+fn a_socket_in_use_stays_connected_with_the_other_hosts() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    // The kernel's line of a connection has the other side's address and port, then its state: port 2377, established.
+    let is_connected = || {
+        let lines = hosts
+            .lan
+            .on(0, || std::fs::read_to_string("/proc/thread-self/net/tcp"));
+        lines.unwrap().contains(":0949 01 ")
+    };
+    assert!(!is_connected());
+    // This host answers it alone.
+    hosts.cluster(0)[0].ok(&["version"]);
+    until("a connection with the other host", PATIENCE, || {
+        is_connected().then_some(())
+    });
+}

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use crate::args::EngineFlags;
 use crate::daemon::neighbours::Confirmed;
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
+use berth_discovery::follow::KEPT_CONNECTION;
 use berth_discovery::reach::own_network;
 use berth_wire::registration::Registrations;
 
@@ -74,6 +75,7 @@ impl Announcing {
         };
         let advertised = advertised.or(address);
         let engine = engine_url(&self.tcp, advertised.as_deref());
+        let store = store.keeping_connections_for(KEPT_CONNECTION);
         let announcer = Announcer::new(store, &flags.prefix, flags.ttl, advertised, registered)
             .fenced(fencing)
             .with_layouts(flags.registry_layout.clone())

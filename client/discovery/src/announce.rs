@@ -48,7 +48,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error_codes::KEY_NOT_FOUND;
-use crate::follow::{EventOrGap, Events};
+use crate::follow::{EventOrGap, Events, LONGEST_WATCH};
 use crate::layout::RegistryLayout;
 use decide::{Wanted, decide, given_up};
 use documents::instance_documents;
@@ -62,6 +62,7 @@ use layouts::{HostSettings, own_keys};
 use made::{ContainerKeys, Made};
 pub use registered_keys::RegisteredKeys;
 use remarks::Remarks;
+pub use rhythm::BEAT;
 use rhythm::until_together;
 pub use service_settings::{is_of_service, why_no_segment};
 use transactions::Lists;
@@ -427,7 +428,7 @@ impl Announcer {
         let index = self.look(&self.prefix.clone()).await?;
         // A directory that may not be read has no index.
         let next = (index > 0).then_some(index + 1);
-        self.events = Some(Events::new(&self.store, &self.prefix, true, next));
+        self.events = Some(Events::new(&self.store, &self.prefix, true, next).streaming(LONGEST_WATCH));
         if self.known.leases {
             self.way = Way::Transactions;
             self.renewed = Some(Instant::now());

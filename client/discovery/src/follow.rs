@@ -14,7 +14,7 @@ mod events;
 mod watches;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
@@ -25,6 +25,10 @@ pub use watches::Watches;
 
 /// After this time all is read anew without a change: a member that vanished without a word ends no watch.
 pub const LONGEST_WATCH: Duration = Duration::from_secs(30);
+
+/// For how long a daemon keeps a connection to the store for its next request: longer than the time between two renewals, and well
+/// below the minute after which a member closes it.
+pub const KEPT_CONNECTION: Duration = Duration::from_secs(20);
 
 /// First pause while the store is away; it doubles up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -42,6 +46,15 @@ pub struct Wait {
     pub quiet: Duration,
     /// After how long nobody waits for that any more.
     pub longest: Duration,
+}
+
+/// The time until the clock shows a whole multiple of `period`. What all hosts do at such moments, the store does for all at once.
+#[must_use]
+pub fn until_multiple_of(period: Duration) -> Duration {
+    // A clock before 1970 is as good as any.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let into = u64::try_from(now.as_millis() % period.as_millis().max(1)).unwrap_or(0);
+    period - Duration::from_millis(into)
 }
 
 /// Pauses between tries to reach the store, and says once that it is away and once that it is back.

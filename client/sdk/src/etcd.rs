@@ -4,6 +4,7 @@ mod auth;
 mod backup;
 mod call;
 mod members;
+mod stream;
 mod transaction;
 
 use std::fmt;
@@ -18,12 +19,14 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::endpoints::{Endpoint, EndpointError, parse_endpoints};
 use crate::error::SdkError;
+use crate::kept::LONGEST_REST;
 use crate::tls::ClientTls;
 use crate::transport::{Answer, Call, Transport};
 
 pub use backup::BackupStream;
 pub use call::{Failures, KeysCall};
 pub use members::MembersError;
+pub use stream::EventStream;
 
 /// Longest wait for the head of an answer. A member answers or gives up within its own limit of about 5 s for a write
 /// without a quorum; the head of a watch comes at once.
@@ -223,9 +226,16 @@ impl EtcdClient {
 
     /// The same, using each connection again for the next request, for those who send many.
     #[must_use]
-    pub fn keeping_connections(mut self) -> Self {
+    pub fn keeping_connections(self) -> Self {
+        self.keeping_connections_for(LONGEST_REST)
+    }
+
+    /// The same for those who send a request now and then. `rest` has to be well below the time after which the members close an
+    /// idle connection, which is a minute for Berth's.
+    #[must_use]
+    pub fn keeping_connections_for(mut self, rest: Duration) -> Self {
         let members = self.members.iter().cloned();
-        self.members = Arc::new(members.map(Transport::keeping_connections).collect());
+        self.members = Arc::new(members.map(|member| member.keeping_connections(rest)).collect());
         self
     }
 

@@ -1,23 +1,26 @@
 //! Connections that stay open between requests, for a client that sends many: a new one for each leaves its port waiting for a
 //! minute, and a host has some 28,000 ports.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hyper::client::conn::http1::SendRequest;
 
 use crate::transport::Body;
 
-/// Longest rest of a connection. Servers close those that rest for much longer, and a request that crosses such an end on its way
-/// would have an unknown fate.
-const LONGEST_REST: Duration = Duration::from_secs(2);
+/// Longest rest of a connection to any server. Servers close those that rest for much longer, and a request that crosses such an
+/// end on its way would have an unknown fate.
+pub(crate) const LONGEST_REST: Duration = Duration::from_secs(2);
 
 /// Connections that rest at a time; further ones are closed after their request.
 const MOST: usize = 64;
 
 /// The connections of one endpoint that rest, the last used one last.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct KeptConnections(Arc<Mutex<Vec<Resting>>>);
+#[derive(Debug, Clone)]
+pub(crate) struct KeptConnections {
+    resting: Arc<Mutex<Vec<Resting>>>,
+    longest_rest: Duration,
+}
 
 #[derive(Debug)]
 struct Resting {
@@ -26,6 +29,13 @@ struct Resting {
 }
 
 impl KeptConnections {
+    pub(crate) fn new(longest_rest: Duration) -> Self {
+        Self {
+            resting: Arc::default(),
+            longest_rest,
+        }
+    }
+
     /// A connection that takes a request; none if there has to be a new one.
     pub(crate) async fn take(&self) -> Option<SendRequest<Body>> {
         loop {
@@ -39,7 +49,7 @@ impl KeptConnections {
 
     /// Lets a connection rest whose answer has been read whole.
     pub(crate) fn keep(&self, connection: SendRequest<Body>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all();
         if all.len() < MOST && !connection.is_closed() {
             all.push(Resting {
                 connection,
@@ -48,9 +58,18 @@ impl KeptConnections {
         }
     }
 
+    /// Closes all that rest: after one has failed, each of the others would cost a request its time.
+    pub(crate) fn clear(&self) {
+        self.all().clear();
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Resting>> {
+        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn pop(&self) -> Option<Resting> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|resting| resting.since.elapsed() < LONGEST_REST);
+        let mut all = self.all();
+        all.retain(|resting| resting.since.elapsed() < self.longest_rest);
         all.pop()
     }
 }

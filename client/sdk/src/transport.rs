@@ -159,11 +159,11 @@ impl Transport {
         Self { tls, ..self }
     }
 
-    /// The same, using a connection again for the next request.
+    /// The same, using a connection again for a request that comes within `rest`.
     #[must_use]
-    pub(crate) fn keeping_connections(self) -> Self {
+    pub(crate) fn keeping_connections(self, rest: Duration) -> Self {
         Self {
-            kept: Some(KeptConnections::default()),
+            kept: Some(KeptConnections::new(rest)),
             ..self
         }
     }
@@ -183,7 +183,7 @@ impl Transport {
             let response = self.open(call).await?;
             return self.collect(response).await;
         };
-        let (response, connection) = self.ask_again(kept, call).await?;
+        let (response, connection) = self.ask_again(kept, call).await.inspect_err(|_| kept.clear())?;
         let answer = self.collect(response).await?;
         kept.keep(connection);
         Ok(answer)

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use berth_discovery::announce::BEAT;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
+use berth_discovery::follow::until_multiple_of;
 use berth_scheduler::AWAY;
 use berth_sdk::{EtcdClient, SdkError, SetOptions};
 use berth_wire::cluster::{HostDocument, HostStatus, Inventory};
 use berth_wire::docker::{ContainerSummary, ImageSummary, NetworkResource};
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use berth_scheduler::keys::of as key;
 
@@ -17,18 +19,20 @@ use crate::cluster::Active;
 use crate::copies::documents::{is_anonymous, is_made_network};
 use crate::refusal::Refusal;
 
-/// Seconds that a host counts as there without a word.
-const LEASE: u64 = 9;
-/// How often it says that it is: two words may be lost.
-const RENEWAL: Duration = Duration::from_secs(3);
+/// Seconds that a host counts as there without a word. It says one at each [`BEAT`]: two may be lost.
+const LEASE: u64 = 3 * BEAT.as_secs();
 /// Seconds that it counts as there after its process has ended and left the containers running.
 const STRETCHED: u64 = 60;
 /// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
 const SUSPICION: Duration = Duration::from_secs(30);
 /// A burst of changes becomes one document.
 const QUIET: Duration = Duration::from_millis(100);
-/// How often load and memory are told when nothing else has changed.
+/// How often load and memory are looked at when nothing else has changed.
 const UPKEEP: Duration = Duration::from_secs(30);
+/// Every host hears of every status, so a load is news only when it is off by this much, and by this share of itself.
+const LOAD_STEP: f64 = 0.2;
+/// Free memory is news when it is off by one of so many parts of all memory.
+const MEMORY_STEPS: u64 = 50;
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The longest document: the store takes 1.5 MB, some of which the form needs.
@@ -47,10 +51,12 @@ pub(crate) async fn hold_lease(store: EtcdClient, id: String, word: String) {
             prev_value: is_held.then(|| word.clone()),
             ..SetOptions::default()
         };
+        let begun = Instant::now();
         match store.set(&key, &word, &options).await {
             Ok(_) => {
                 is_held = true;
-                sleep(until_renewal()).await;
+                // All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
+                sleep(until_multiple_of(BEAT)).await;
             }
             Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
                 is_held = false;
@@ -69,17 +75,10 @@ pub(crate) async fn hold_lease(store: EtcdClient, id: String, word: String) {
             Err(error) if is_held && error.store_code() == Some(KEY_NOT_FOUND) => is_held = false,
             Err(error) => {
                 tracing::debug!(error = error.chain(), "the host's lease was not renewed");
-                sleep(PAUSE).await;
+                sleep_until(begun + PAUSE).await;
             }
         }
     }
-}
-
-/// All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
-fn until_renewal() -> Duration {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let into = u64::try_from(now.as_millis() % RENEWAL.as_millis()).unwrap_or(0);
-    RENEWAL - Duration::from_millis(into)
 }
 
 /// Tells the others that this process ends and its containers run on.
@@ -114,24 +113,36 @@ pub(crate) async fn write_host(
 /// Tells what runs here and what the host has, whenever that changes.
 pub(crate) async fn tell_status(host: Arc<Active>) {
     let key = key("status", &host.id);
-    let (mut told, mut when) = (None, Instant::now());
+    let (mut told, mut due) = (None, Instant::now());
     loop {
+        let is_due = due <= Instant::now();
         let telling = async {
-            let seen = (containers(&host).await?, inventory(&host).await?);
-            if told.as_ref() != Some(&seen) || when.elapsed() >= UPKEEP {
-                let status = HostStatus {
-                    containers: seen.0.clone(),
-                    load: load(),
-                    memory_free: memory("MemAvailable:"),
-                    time: now(),
-                    inventory: seen.1.clone(),
+            let status = HostStatus {
+                containers: containers(&host).await?,
+                load: load(),
+                memory_free: memory("MemAvailable:"),
+                time: now(),
+                inventory: inventory(&host).await?,
+            };
+            let is_told = told.as_ref().is_some_and(|told: &HostStatus| {
+                let is_same = told.containers == status.containers && told.inventory == status.inventory;
+                // A restored backup has an older status, or none.
+                let is_stored = || {
+                    host.view
+                        .borrow()
+                        .status
+                        .get(&host.id)
+                        .is_some_and(|stored| stored.time == told.time)
                 };
+                is_same && (!is_due || is_stored() && is_as_busy(told, &status, memory("MemTotal:")))
+            });
+            if !is_told {
                 let written = host
                     .store
                     .set(&key, &text_of(&status), &SetOptions::default())
                     .await;
                 written.map_err(|error| Refusal::unavailable(error.chain()))?;
-                (told, when) = (Some(seen), Instant::now());
+                told = Some(status);
             }
             Ok::<_, Refusal>(())
         };
@@ -140,16 +151,18 @@ pub(crate) async fn tell_status(host: Arc<Active>) {
             sleep(PAUSE).await;
             continue;
         }
-        // Without a change the figures are due some time.
-        drop(
-            timeout(
-                UPKEEP.saturating_sub(when.elapsed()),
-                host.news.for_status.notified(),
-            )
-            .await,
-        );
+        if is_due {
+            due = Instant::now() + until_multiple_of(UPKEEP);
+        }
+        drop(timeout_at(due, host.news.for_status.notified()).await);
         sleep(QUIET).await;
     }
+}
+
+/// Whether load and free memory are still about what was told.
+fn is_as_busy(told: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
+    (told.load - now.load).abs() < LOAD_STEP * told.load.max(1.0)
+        && told.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_STEPS
 }
 
 async fn containers(host: &Active) -> Result<Vec<ContainerSummary>, Refusal> {
@@ -266,6 +279,28 @@ mod tests {
             assert!(text.len() <= LONGEST, "{count}: {}", text.len());
             let read: HostStatus = serde_json::from_str(&text).expect("a document");
             assert_eq!(read.containers.is_empty(), count == 0);
+        }
+    }
+
+    #[test]
+    fn small_changes_of_load_and_memory_are_no_news() {
+        let status = |(load, memory_free)| HostStatus {
+            load,
+            memory_free,
+            ..HostStatus::default()
+        };
+        for (told, now, is_news) in [
+            ((0.0, 500), (0.15, 490), false),
+            ((0.0, 500), (0.25, 500), true),
+            ((8.0, 500), (9.0, 510), false),
+            ((8.0, 500), (6.0, 500), true),
+            ((0.0, 500), (0.0, 470), true),
+        ] {
+            assert_eq!(
+                !is_as_busy(&status(told), &status(now), 1_000),
+                is_news,
+                "{now:?}"
+            );
         }
     }
 

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_discovery::announce::Fencing;
+use berth_discovery::follow::KEPT_CONNECTION;
 use berth_scheduler::{keys, may_run};
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::{HOSTS_KEY, HostDocument, HostRow, Reserved};
@@ -30,7 +31,7 @@ use crate::copies::Fetching;
 use crate::copies::news::{News, listen as listen_to_engine};
 use crate::copies::records::Records;
 use crate::door::Door;
-use crate::engines::KeptConnections;
+use crate::engines::{KeptConnections, keep_warm};
 use crate::entrance::Entrance;
 use crate::own_host::{Folder, OwnHost};
 use crate::refusal::Refusal;
@@ -316,7 +317,11 @@ impl Cluster {
     fn start_agents(&self, active: &Arc<Active>) -> JoinSet<()> {
         let mut agents = JoinSet::new();
         agents.spawn(hold_lease(
-            active.store.clone().with_limit(LONGEST_WRITE),
+            active
+                .store
+                .clone()
+                .keeping_connections_for(KEPT_CONNECTION)
+                .with_limit(LONGEST_WRITE),
             active.id.clone(),
             active.lease.clone(),
         ));
@@ -373,8 +378,9 @@ impl Cluster {
         let door = Arc::new(Door::new(Arc::clone(&active)));
         let socket = self.half.open_door().await?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow(store.keeping_connections(), active.id.clone(), views));
+        tasks.spawn(follow(store.keeping_connections(), views));
         tasks.spawn(entrance.serve(listener));
+        tasks.spawn(keep_warm(Arc::clone(&active)));
         tasks.spawn(door.serve(socket));
         let agents = self.start_agents(&active);
         *self.running() = Some(Running {

@@ -91,6 +91,7 @@ impl Door {
             while clients.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((client, _)) => {
+                    self.host.kept.wanted.notify_one();
                     let door = Arc::clone(&self);
                     clients.spawn(async move {
                         if let Err(error) = door.attend(client).await {

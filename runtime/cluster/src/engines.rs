@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_wire::cluster::HostDocument;
@@ -13,27 +13,61 @@ use hyper::client::conn::http1::SendRequest;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::Active;
 use crate::exchange::{Answer, ask, get, open};
 use crate::refusal::Refusal;
 use crate::state::place;
-use crate::ways::{Duplex, Purpose};
+use crate::ways::{Duplex, LONGEST_WAY, Purpose};
 
 /// Longest wait for the engine of this host, without which there is no answer at all.
 pub(crate) const OWN_ANSWER: Duration = Duration::from_secs(20);
 
+/// Between two requests that keep a connection open: an engine closes one that has rested for 30 s.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
+/// For at least so long after its last client the cluster's socket stays connected with all hosts. All hosts connected with all others all the
+/// time would be a million connections for a thousand.
+const WARM: Duration = Duration::from_secs(3_600);
+/// The first client's own request goes ahead by this.
+const HEAD_START: Duration = Duration::from_secs(1);
+
 /// For each host, by its id and its address, one connection that has answered a question and rests. A handshake costs more than
 /// a list does, and `docker ps` needs one with every host.
 #[derive(Debug, Default)]
-pub(crate) struct KeptConnections(Mutex<Resting>);
+pub(crate) struct KeptConnections {
+    resting: Mutex<Resting>,
+    /// A client has come to the cluster's socket.
+    pub(crate) wanted: Notify,
+}
 
 type Resting = HashMap<(String, String), SendRequest<Empty<Bytes>>>;
 
 impl KeptConnections {
     fn all(&self) -> MutexGuard<'_, Resting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps a connection with each host that has its lease, while the cluster's socket is in use.
+pub(crate) async fn keep_warm(host: Arc<Active>) {
+    loop {
+        host.kept.wanted.notified().await;
+        let until = Instant::now() + WARM;
+        sleep(HEAD_START).await;
+        // Further clients are noted meanwhile, so that the last one has its time at least.
+        while Instant::now() < until {
+            let next = Instant::now() + KEEP_ALIVE;
+            let ids: Vec<String> = host.view.borrow().hosts.keys().cloned().collect();
+            for id in ids {
+                if host.view.borrow().is_ready(&id) {
+                    // Whoever needs a host that does not answer hears of it then.
+                    drop(timeout(LONGEST_WAY, host.ask(&id, "/_ping", LONGEST_WAY)).await);
+                }
+            }
+            sleep_until(next).await;
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::random_word;
 use crate::refusal::Refusal;
-use crate::ways::{Purpose, Ways, probe_silence};
+use crate::ways::{Purpose, Ways, probe_closely, probe_silence};
 
 /// How long the addresses may still belong to the store that has just ended.
 const HELD: Duration = Duration::from_secs(5);
@@ -113,6 +113,7 @@ impl Way {
             match self.ways.call(&members[number], Purpose::Store).await {
                 Ok(mut member) => {
                     self.preferred.store(number, Ordering::Relaxed);
+                    probe_closely(member.get_ref().0)?;
                     copy_bidirectional(&mut client, &mut member).await?;
                     return Ok(());
                 }

@@ -11,14 +11,12 @@ use berth_sdk::{EtcdClient, Failures, KeysCall};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
 use berth_wire::etcd::Node;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// Pause after a failure before the store is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
-/// After this time without an event a gateway asks anew: the member behind it may have died without a word.
-const GATEWAY_WATCH: Duration = Duration::from_secs(3);
-/// The same for a member, whose own store ends the connection if it fails.
-const MEMBER_WATCH: Duration = Duration::from_secs(30);
+/// After this time without a word the store is asked anew: the member behind a gateway may have died in silence.
+const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The state, and what this host has seen of its history.
 #[derive(Debug, Clone, Default)]
@@ -153,8 +151,8 @@ async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     }
 }
 
-/// Follows the documents for as long as somebody wants to know; `own` is the id of this host.
-pub(crate) async fn follow(store: EtcdClient, own: String, views: watch::Sender<Arc<View>>) {
+/// Follows the documents for as long as somebody wants to know.
+pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
         let (listing, index) = match list(&store).await {
             Ok(listed) => listed,
@@ -167,12 +165,10 @@ pub(crate) async fn follow(store: EtcdClient, own: String, views: watch::Sender<
         };
         let view = View::of(listing, index, &views.borrow());
         views.send_replace(Arc::new(view));
-        let mut events = Events::new(&store, DIRECTORY, true, Some(index + 1));
+        let mut events = Events::new(&store, DIRECTORY, true, Some(index + 1)).streaming(PATIENCE);
         loop {
-            let is_member = views.borrow().hosts.get(&own).is_some_and(|host| host.is_member);
-            let patience = if is_member { MEMBER_WATCH } else { GATEWAY_WATCH };
-            match timeout(patience, events.next()).await {
-                Ok(Ok(EventOrGap::Event(answer))) => {
+            match events.next().await {
+                Ok(EventOrGap::Event(answer)) => {
                     let node = answer.event.node;
                     let is_gone = matches!(
                         answer.event.action.as_str(),
@@ -184,9 +180,8 @@ pub(crate) async fn follow(store: EtcdClient, own: String, views: watch::Sender<
                     });
                 }
                 // The store may have been restored meanwhile, and have passed the old index again.
-                Ok(Ok(EventOrGap::Resumed | EventOrGap::Gap(_))) => break,
-                Ok(Err(_)) => sleep(PAUSE).await,
-                Err(_) => {}
+                Ok(EventOrGap::Resumed | EventOrGap::Gap(_)) => break,
+                Err(_) => sleep(PAUSE).await,
             }
         }
     }

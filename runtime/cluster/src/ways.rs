@@ -147,10 +147,19 @@ async fn connect(place: &str, config: ClientConfig) -> io::Result<TlsStream<TcpS
 
 /// Has the kernel end a connection whose other host is gone: a stream may be silent for long.
 pub(crate) fn probe_silence(stream: &TcpStream) -> io::Result<()> {
+    probe(stream, 10, 5, 3)
+}
+
+/// The same within 5 s, for a connection that rests for a later request: that of a lost host has to end before its lease does.
+pub(crate) fn probe_closely(stream: &TcpStream) -> io::Result<()> {
+    probe(stream, 3, 1, 2)
+}
+
+fn probe(stream: &TcpStream, after_seconds: u64, every_seconds: u64, times: u32) -> io::Result<()> {
     use rustix::net::sockopt;
-    sockopt::set_tcp_keepidle(stream, Duration::from_secs(10))?;
-    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(5))?;
-    sockopt::set_tcp_keepcnt(stream, 3)?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(after_seconds))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(every_seconds))?;
+    sockopt::set_tcp_keepcnt(stream, times)?;
     Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 

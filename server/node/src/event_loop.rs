@@ -407,6 +407,7 @@ impl EventLoop {
             if !self.effects.peers.cluster().serves_clients() {
                 self.effects.hub.cut();
             }
+            self.effects.hub.tell_progress(self.replica.store().index(), now);
             self.tend(now);
         }
         if self.led {

@@ -1,10 +1,13 @@
 //! The channels between the replica's watches and the connections that wait for their events.
 
 use crate::handle::MAX_REQUESTS;
-use crate::requests::{RenderedEvent, Shared, WatchNotice, WatchReceiver, WatchRequest, WatchResponse};
-use berth_replica::Input;
+use crate::requests::{
+    RenderedEvent, Shared, WatchNews, WatchNotice, WatchReceiver, WatchRequest, WatchResponse,
+};
+use berth_replica::{Input, Millis};
 use berth_store::{Event, HISTORY_EVENTS, WatchId};
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot};
@@ -23,11 +26,23 @@ struct Watcher {
     events: mpsc::Sender<WatchNotice>,
 }
 
+/// A watcher's wish to hear how far the store has come.
+struct Progress {
+    id: WatchId,
+    seconds: NonZeroU64,
+    /// It ends with its first notice.
+    is_poll: bool,
+}
+
 pub(crate) struct Hub {
     shared: Arc<Shared>,
     open: HashMap<WatchId, Watcher>,
     /// The last event that was told to somebody.
     rendered: Option<Arc<RenderedEvent>>,
+    /// Watches that have ended stay here for a second at most.
+    progress: Vec<Progress>,
+    /// The second of the clock in which progress was last told.
+    progressed: u64,
     next: u64,
     ended: bool,
 }
@@ -38,6 +53,8 @@ impl Hub {
             shared,
             open: HashMap::new(),
             rendered: None,
+            progress: Vec::new(),
+            progressed: 0,
             next: 0,
             ended: false,
         }
@@ -78,6 +95,11 @@ impl Hub {
             events: sender,
         };
         self.open.insert(id, watcher);
+        self.progress.extend(request.progress.map(|seconds| Progress {
+            id,
+            seconds,
+            is_poll: !request.stream,
+        }));
         self.count();
         Some(Input::Watch {
             id,
@@ -139,7 +161,8 @@ impl Hub {
         rendered.receivers.fetch_add(1, Ordering::Relaxed);
         self.rendered = Some(Arc::clone(&rendered));
         let is_full = lags && self.shared.waiting.is_full();
-        let delivered = !is_full && watcher.events.try_send(WatchNotice { rendered, last }).is_ok();
+        let news = WatchNews::Event(rendered);
+        let delivered = !is_full && watcher.events.try_send(WatchNotice { news, last }).is_ok();
         if is_full {
             // Its reader keeps all that it has not taken until its connection is cut.
             self.shared.waiting.make_room();
@@ -151,6 +174,35 @@ impl Hub {
             self.open.remove(&id);
             self.count();
         }
+    }
+
+    /// Tells those who asked for it that they have all their events up to `index`. It is due at whole multiples of their
+    /// seconds, so that one wake-up serves them all.
+    pub(crate) fn tell_progress(&mut self, index: u64, now: Millis) {
+        let second = now / 1_000;
+        let before = std::mem::replace(&mut self.progressed, second);
+        if second == before {
+            return;
+        }
+        let open = &mut self.open;
+        self.progress.retain(|wish| {
+            let Some(watcher) = open.get(&wish.id) else {
+                return false;
+            };
+            // Of a watch that is still opening the replica has not searched the history yet.
+            if watcher.opening.is_none() && second / wish.seconds != before / wish.seconds {
+                // A reader without room has events to read.
+                drop(watcher.events.try_send(WatchNotice {
+                    news: WatchNews::Progress(index),
+                    last: wish.is_poll,
+                }));
+                if wish.is_poll {
+                    open.remove(&wish.id);
+                }
+            }
+            true
+        });
+        self.count();
     }
 
     /// The watches that connections let go of, to be told to the replica.

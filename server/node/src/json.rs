@@ -21,11 +21,28 @@ fn mended(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
+/// So many bytes are looked at in one step of the processor.
+const BLOCK: usize = 16;
+
+/// Whether no byte may need an escape. Without a branch, so that the compiler uses vectors.
+fn is_plain(block: &[u8; BLOCK]) -> bool {
+    let is_special = |byte: u8| {
+        [b'"', b'\\', b'<', b'>', b'&', 0xe2]
+            .iter()
+            .fold(byte < 0x20, |is, one| is | (byte == *one))
+    };
+    !block.iter().fold(false, |any, byte| any | is_special(*byte))
+}
+
 /// Copies runs of plain bytes at a time.
 fn valid(out: &mut Vec<u8>, bytes: &[u8]) {
     let mut start = 0;
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
+        if at.is_multiple_of(BLOCK) && bytes[at..].first_chunk().is_some_and(is_plain) {
+            at += BLOCK;
+            continue;
+        }
         let (length, short) = match byte {
             b'"' | b'\\' => (1, Some(byte)),
             b'\n' => (1, Some(b'n')),
@@ -102,6 +119,26 @@ mod tests {
             let mut out = Vec::new();
             text(&mut out, raw);
             assert_eq!(String::from_utf8(out).unwrap(), shown);
+        }
+    }
+
+    #[test]
+    fn an_escape_is_found_anywhere_in_a_long_text() {
+        let written = |text: &str| {
+            let mut out = Vec::new();
+            super::text(&mut out, text.as_bytes());
+            String::from_utf8(out).unwrap()
+        };
+        for letter in ('\0'..='\u{80}').chain(['\u{2027}', '\u{2028}', '\u{2029}']) {
+            let alone = written(&letter.to_string());
+            let alone = &alone[1..alone.len() - 1];
+            for before in 0..40 {
+                let (before, after) = ("x".repeat(before), "y".repeat(40));
+                assert_eq!(
+                    written(&format!("{before}{letter}{after}")),
+                    format!("\"{before}{alone}{after}\"")
+                );
+            }
         }
     }
 

@@ -47,6 +47,16 @@ pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
     out
 }
 
+/// What tells a watcher that it has all its events up to `index`, with its newline.
+pub(crate) fn progress(index: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    begin(&mut out, "progress");
+    out.extend_from_slice(br#","node":{"modifiedIndex":"#);
+    json::number(&mut out, index);
+    out.extend_from_slice(b"}}\n");
+    out
+}
+
 /// The document of a transaction: the index of its last write, and an event for each, with its newline.
 pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets) -> Vec<u8> {
     let mut out = br#"{"index":"#.to_vec();

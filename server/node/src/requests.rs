@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use berth_replica::{Reply, ReplyError, Status};
 use berth_store::{Command, Event, Key, Store, View, WatchId};
 use bytes::Bytes;
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{mpsc, oneshot};
@@ -142,8 +143,16 @@ impl Shared {
 /// What a watcher is sent.
 #[derive(Debug)]
 pub(crate) struct WatchNotice {
-    pub(crate) rendered: Arc<RenderedEvent>,
+    pub(crate) news: WatchNews,
     pub(crate) last: bool,
+}
+
+/// What a notice says.
+#[derive(Debug)]
+pub(crate) enum WatchNews {
+    Event(Arc<RenderedEvent>),
+    /// The watcher has been sent all its events up to this index.
+    Progress(u64),
 }
 
 /// An event as its watchers are shown it: rendered by the first of them that sends it, for all.
@@ -186,6 +195,8 @@ pub(crate) struct WatchRequest {
     pub(crate) recursive: bool,
     pub(crate) stream: bool,
     pub(crate) since: Option<u64>,
+    /// Seconds between two notices of [`WatchNews::Progress`].
+    pub(crate) progress: Option<NonZeroU64>,
 }
 
 /// An open watch in a connection's hands; closed when dropped.

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const HOSTS: u8 = 100;
 /// Requests that the scheduler places.
 const REQUESTS: usize = 10_000;
-/// Seconds of idleness that are measured: each host writes its status at least once in them.
+/// Seconds of idleness that are measured: each host looks at its status at least once in them.
 const IDLE: u64 = 60;
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -170,6 +170,17 @@ fn decisions() -> anyhow::Result<[String; 3]> {
     ])
 }
 
+/// The milliseconds of a `ps` that shows so many running containers.
+fn list(socket: &Path, count: u8) -> anyhow::Result<f64> {
+    let begun = Instant::now();
+    let rows = ask(socket, "GET", "/containers/json", &Value::Null)?;
+    let time = begun.elapsed().as_secs_f64() * 1e3;
+    let rows = rows.as_array().into_iter().flatten();
+    let running = rows.filter(|row| row["State"] == "running");
+    ensure!(running.count() == usize::from(count), "ps lacks containers");
+    Ok(time)
+}
+
 fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
     let mut hosts = Hosts::start(berth, count);
     hosts.join_all();
@@ -177,18 +188,8 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
     for _ in 0..count {
         run_one(&socket, &[])?;
     }
-    let mut times = Vec::new();
-    for _ in 0..rounds(30) {
-        let begun = Instant::now();
-        let rows = ask(&socket, "GET", "/containers/json", &Value::Null)?;
-        times.push(begun.elapsed().as_secs_f64() * 1e3);
-        let running = rows
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|row| row["State"] == "running");
-        ensure!(running.count() == usize::from(count), "ps lacks containers");
-    }
+    let times = (0..rounds(30)).map(|_| list(&socket, count));
+    let times = times.collect::<anyhow::Result<Vec<f64>>>()?;
     let leads = |at: &u8| {
         let answer = hosts.lan.on(*at, || {
             request(([127, 0, 0, 1], 2379).into(), "GET", "/v2/stats/self", &[], &[])
@@ -210,21 +211,21 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
             (cpu_seconds(processes[at]) - before[at]) * 100.0 / seconds as f64
         )
     };
-    let first = times[0];
+    let time = |time: f64| format!("{time:.1} ms");
+    let [on_leader, on_last] = [0, 1].map(share);
     let rows = [
+        ("the first `ps`, after a `run` for each host", time(times[0])),
+        ("`ps` again; one container on each host", time(median(times))),
+        ("`ps` after the idle time", time(list(&socket, count)?)),
         (
-            "`ps` for the first time, with a handshake for each host",
-            format!("{first:.1} ms"),
-        ),
-        (
-            "`ps` again within 30 s; one container on each host",
-            format!("{:.1} ms", median(times)),
+            "`ps` at a socket that was never used, with a handshake for each host",
+            time(list(&hosts.path(count - 1, "cluster.sock"), count)?),
         ),
         (
             "idle: share of a processor on the host that leads the store",
-            share(0),
+            on_leader,
         ),
-        ("the same on the last host", share(1)),
+        ("the same on the last host", on_last),
     ];
     Ok(rows
         .map(|(what, figure)| [what.to_owned(), format!("{count} real"), figure])

@@ -1,14 +1,34 @@
 //! What happens to a key, one event after the other.
+//!
+//! Each event costs a long poll. Whoever follows a key for good asks for Berth's notices of progress: the first one shows that the
+//! store is no etcd, and from then on a stream brings the events. The notices keep the index within the store's history while
+//! only other keys change, and tell a quiet member from one that hangs.
 
 use std::time::Duration;
 
-use berth_sdk::{EtcdClient, Failures, KeyAnswer, KeysCall, SdkError};
-use tokio::time::timeout;
+use berth_sdk::{EtcdClient, EventStream, Failures, KeyAnswer, KeysCall, SdkError};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error_codes::{HISTORY_CLEARED, KEY_NOT_FOUND};
 
 /// Longest wait for an event; then it is waited for anew. A member that vanished without a word ends no connection.
 const LONGEST_WATCH: Duration = Duration::from_secs(30);
+
+/// Most seconds between two notices of progress: the store's history has 1,000 events, and a hundred hosts make 45 a second.
+const LONGEST_PROGRESS: u64 = 10;
+
+/// The action of a notice of progress.
+const PROGRESS: &str = "progress";
+
+/// How the next event comes.
+#[derive(Debug)]
+enum Way {
+    LongPoll,
+    /// A member has just told of its progress.
+    NewStream,
+    /// With the time when it was last heard.
+    Stream(EventStream, Instant),
+}
 
 /// A watch of a key that goes on after every failure.
 #[derive(Debug)]
@@ -23,6 +43,11 @@ pub struct Events {
     reached: u64,
     /// The last request failed: the store may be another one by now.
     has_failed: bool,
+    /// Longest silence of a member.
+    patience: Duration,
+    /// Seconds between two notices of progress; none are asked for without it.
+    progress: Option<u64>,
+    way: Way,
 }
 
 /// What comes next.
@@ -46,6 +71,20 @@ impl Events {
             next: from,
             reached: 0,
             has_failed: false,
+            patience: LONGEST_WATCH,
+            progress: None,
+            way: Way::LongPoll,
+        }
+    }
+
+    /// The same for a reader that stays and keeps up: by a stream where the store is Berth's. After `patience` without a word of
+    /// a member it is asked anew.
+    #[must_use]
+    pub fn streaming(self, patience: Duration) -> Self {
+        Self {
+            patience,
+            progress: Some((patience.as_secs() * 2 / 3).clamp(1, LONGEST_PROGRESS)),
+            ..self
         }
     }
 
@@ -65,24 +104,64 @@ impl Events {
                     return Ok(EventOrGap::Resumed);
                 }
             }
-            let call = KeysCall::watch(&self.key, self.recursive, self.next);
-            match timeout(LONGEST_WATCH, self.store.send(&call)).await {
-                Ok(Ok(event)) => {
+            match self.hear().await {
+                Ok(Some(notice)) if notice.event.action == PROGRESS => {
+                    // A member that is behind tells of less than was seen.
+                    self.reached = self.reached.max(notice.event.node.modified_index);
+                    self.next = self.next.max(Some(notice.event.node.modified_index + 1));
+                    if matches!(self.way, Way::LongPoll) {
+                        self.way = Way::NewStream;
+                    }
+                }
+                Ok(Some(event)) => {
                     self.reached = event.event.node.modified_index;
                     self.next = Some(self.reached + 1);
                     return Ok(EventOrGap::Event(Box::new(event)));
                 }
-                Ok(Err(failures)) if code(&failures) == Some(HISTORY_CLEARED) => {
+                Ok(None) => {}
+                Err(failures) if code(&failures) == Some(HISTORY_CLEARED) => {
                     self.next = None;
                     return Ok(EventOrGap::Gap(failures.into_error().chain()));
                 }
-                Ok(Err(failures)) => {
+                Err(failures) => {
                     self.has_failed = true;
                     return Err(failures);
                 }
-                Err(_) => {}
             }
         }
+    }
+
+    fn call(&self) -> KeysCall {
+        KeysCall::watch(&self.key, self.recursive, self.next).query_if(PROGRESS, self.progress)
+    }
+
+    /// An event or a notice of progress; none if the store has to be asked anew. Whatever ends a stream, a long poll follows, which
+    /// tries all members and learns what the store has to say.
+    async fn hear(&mut self) -> Result<Option<KeyAnswer>, Failures> {
+        match &mut self.way {
+            Way::LongPoll => {
+                let heard = timeout(self.patience, self.store.send(&self.call())).await;
+                return heard.ok().transpose();
+            }
+            Way::NewStream => {
+                self.way = match timeout(self.patience, self.store.stream(self.call())).await {
+                    Ok(Ok(stream)) => Way::Stream(stream, Instant::now()),
+                    Ok(Err(_)) | Err(_) => Way::LongPoll,
+                };
+            }
+            Way::Stream(stream, heard) => {
+                match timeout_at(*heard + self.patience, stream.next()).await {
+                    Ok(Ok(Some(answer))) => {
+                        *heard = Instant::now();
+                        return Ok(Some(answer));
+                    }
+                    Ok(Err(_)) => self.has_failed = true,
+                    Ok(Ok(None)) | Err(_) => {}
+                }
+                self.way = Way::LongPoll;
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -110,5 +189,71 @@ pub fn missing_at(failures: &Failures) -> Option<u64> {
         Some(*index)
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use berth_node::{Node, NodeConfig};
+    use berth_sdk::SetOptions;
+    use berth_wire::transaction::{SetWrite, Transaction, Write};
+
+    use super::*;
+
+    /// Lets the events run until they have come so far; none of them is due.
+    async fn hear_up_to(events: &mut Events, index: u64) {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while events.reached < index || !matches!(events.way, Way::Stream(..)) {
+            let heard = timeout(Duration::from_millis(50), events.next()).await;
+            assert!(heard.is_err() && Instant::now() < deadline, "{heard:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_quiet_key_outlasts_the_history_without_a_request() {
+        let data = tempfile::tempdir().expect("a directory");
+        let config = NodeConfig {
+            client_listen: vec!["127.0.0.1:0".parse().expect("an address")],
+            ..NodeConfig::new("test", data.path())
+        };
+        let member = Node::start(config).await.expect("a store");
+        let store = EtcdClient::from_list(&member.client_urls().join(",")).expect("an address");
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&requests);
+        let observed = store.clone().with_observer(move |_, _, _| {
+            counted.fetch_add(1, Ordering::Relaxed);
+        });
+        let mut events = Events::new(&observed, "/quiet", true, None).streaming(LONGEST_WATCH);
+        events.progress = Some(1);
+        hear_up_to(&mut events, 0).await;
+        let before = requests.load(Ordering::Relaxed);
+        let write = Write::Set(SetWrite {
+            key: "/busy".to_owned(),
+            ..SetWrite::default()
+        });
+        let hundred = Transaction {
+            writes: vec![write; 100],
+            ..Transaction::default()
+        };
+        let mut index = 0;
+        for _ in 0..11 {
+            index = store.transaction(&hundred).await.expect("writes").index;
+        }
+        hear_up_to(&mut events, index).await;
+        assert_eq!(requests.load(Ordering::Relaxed), before);
+        for value in ["by the stream", "after its end"] {
+            let written = store.set("/quiet/key", value, &SetOptions::default()).await;
+            let written = written.expect("a write").event;
+            let heard = events.next().await;
+            assert!(
+                matches!(&heard, Ok(EventOrGap::Event(heard)) if heard.event == written),
+                "{heard:?}"
+            );
+            events.way = Way::LongPoll;
+        }
+        member.shutdown().await;
     }
 }

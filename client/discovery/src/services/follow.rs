@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::copy::SharedServices;
 use super::instances::{Ways, survey};
 use crate::announce::ANSWER_LIMIT;
-use crate::follow::{EventOrGap, Events, missing_at};
+use crate::follow::{EventOrGap, Events, KEPT_CONNECTION, LONGEST_WATCH, missing_at, until_multiple_of};
 
 /// First pause after a failure; it doubles up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -62,7 +62,9 @@ impl Part {
 
 /// Follows the store for ever. While it is away, or has no leader, the copy stays as it is, and says that it is old.
 pub async fn follow(store: EtcdClient, services: SharedServices) {
-    let store = store.with_limit(ANSWER_LIMIT);
+    let store = store
+        .with_limit(ANSWER_LIMIT)
+        .keeping_connections_for(KEPT_CONNECTION);
     tokio::join!(
         follow_part(Part::Services, &store, &services),
         follow_part(Part::Instances, &store, &services),
@@ -119,7 +121,7 @@ async fn mark(store: &EtcdClient, services: &SharedServices) {
                 if services.set_old(None) {
                     tracing::info!("the store has a majority again, DNS answers are up to date");
                 }
-                sleep(LOOK).await;
+                sleep(until_multiple_of(LOOK)).await;
             }
             Err(error) => {
                 if services.set_old(Some(last)) {
@@ -185,7 +187,8 @@ async fn watch(
     services: &SharedServices,
     index: u64,
 ) -> Result<(), Failures> {
-    let mut events = Events::new(store, &part.directory(services), true, Some(index + 1));
+    let mut events =
+        Events::new(store, &part.directory(services), true, Some(index + 1)).streaming(LONGEST_WATCH);
     while let Ok(event) = timeout(LONGEST_QUIET, events.next()).await {
         match event? {
             EventOrGap::Event(answer) => part.change(services, &answer),

@@ -168,7 +168,7 @@ impl KeysCall {
         }
     }
 
-    fn path(&self) -> String {
+    pub(super) fn path(&self) -> String {
         let mut path = String::from("/v2/keys");
         path.extend(utf8_percent_encode(&canonical(&self.key), GO_PATH));
         if !self.query.is_empty() {

@@ -23,6 +23,7 @@ pub(crate) struct Form<'a> {
     pub(crate) wait: Option<Cow<'a, [u8]>>,
     pub(crate) wait_index: Option<Cow<'a, [u8]>>,
     pub(crate) stream: Option<Cow<'a, [u8]>>,
+    pub(crate) progress: Option<Cow<'a, [u8]>>,
     pub(crate) refresh: Option<Cow<'a, [u8]>>,
     pub(crate) no_value_on_success: Option<Cow<'a, [u8]>>,
 }
@@ -79,6 +80,7 @@ impl<'a> Form<'a> {
             b"wait" => &mut self.wait,
             b"waitIndex" => &mut self.wait_index,
             b"stream" => &mut self.stream,
+            b"progress" => &mut self.progress,
             b"refresh" => &mut self.refresh,
             b"noValueOnSuccess" => &mut self.no_value_on_success,
             _ => return,
@@ -89,7 +91,7 @@ impl<'a> Form<'a> {
 
 /// Replaces `+` and `%XX`.
 fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, String> {
-    if !text.iter().any(|byte| matches!(byte, b'%' | b'+')) {
+    if !text.contains(&b'%') && !text.contains(&b'+') {
         return Ok(Cow::Borrowed(text));
     }
     let mut bytes = Vec::with_capacity(text.len());

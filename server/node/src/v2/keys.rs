@@ -112,12 +112,14 @@ pub(crate) async fn carry_out(
             recursive,
             stream,
             since,
+            progress,
         } => {
             let watch = WatchRequest {
                 key,
                 recursive,
                 stream,
                 since,
+                progress,
             };
             watch::answer(app, pace, watch, guard).await
         }

@@ -4,6 +4,7 @@ use crate::http::form::{self, Form};
 use berth_store::{Condition, Key, KeyError, Kind, MAX_TTL_SECONDS, Put, StoreError, code};
 use http::Method;
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 
 /// The length of the name that a POST makes.
 const IN_ORDER_NAME: usize = 20;
@@ -19,6 +20,7 @@ pub(crate) enum KeysRequest {
         recursive: bool,
         stream: bool,
         since: Option<u64>,
+        progress: Option<NonZeroU64>,
     },
     /// A change. With `brief` its success is told by its name alone.
     Write { kind: Kind, brief: bool },
@@ -70,6 +72,7 @@ struct Parameters<'a> {
     wait: bool,
     wait_index: Option<u64>,
     stream: bool,
+    progress: Option<NonZeroU64>,
     refresh: bool,
     brief: bool,
 }
@@ -84,6 +87,8 @@ impl<'a> Parameters<'a> {
         let dir = quoted_bool(form.dir.as_deref(), "dir")?;
         let quorum = quoted_bool(form.quorum.as_deref(), "quorum")?;
         let stream = quoted_bool(form.stream.as_deref(), "stream")?;
+        let progress = form.progress.as_deref().filter(|_| wait);
+        let progress = number(progress, code::INVALID_FIELD, "progress")?.and_then(NonZeroU64::new);
         if wait && *method != Method::GET {
             return Err(bad(
                 code::INVALID_FIELD,
@@ -130,6 +135,7 @@ impl<'a> Parameters<'a> {
             wait,
             wait_index,
             stream,
+            progress,
             refresh,
             brief,
         })
@@ -159,6 +165,7 @@ impl<'a> Parameters<'a> {
                 recursive,
                 stream,
                 since: self.wait_index,
+                progress: self.progress,
             },
             _ => KeysRequest::Get {
                 key,

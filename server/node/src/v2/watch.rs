@@ -1,8 +1,9 @@
 //! Watches: the head of the answer goes out at once, each event as a line in a chunk of its own.
 
 use crate::http::pace::Pace;
+use crate::keys_render;
 use crate::metrics::Metrics;
-use crate::requests::{Shared, WatchReceiver, WatchRequest, WatchResponse};
+use crate::requests::{Shared, WatchNews, WatchReceiver, WatchRequest, WatchResponse};
 use crate::v2::App;
 use crate::v2::auth::WatchGuard;
 use crate::v2::body::Body;
@@ -82,8 +83,14 @@ impl WatchBody {
             return Poll::Ready(None);
         }
         self.done = notice.last;
-        self.receivers = notice.rendered.receivers();
-        Poll::Ready(Some(Frame::data(notice.rendered.text())))
+        let text = match notice.news {
+            WatchNews::Event(rendered) => {
+                self.receivers = rendered.receivers();
+                rendered.text()
+            }
+            WatchNews::Progress(index) => keys_render::progress(index).into(),
+        };
+        Poll::Ready(Some(Frame::data(text)))
     }
 
     pub(crate) fn receivers(&self) -> u32 {

@@ -58,6 +58,24 @@ fn a_stream_from_the_past_goes_on_with_the_present() {
 }
 
 #[test]
+fn progress_tells_a_quiet_watch_how_far_the_store_has_come() {
+    let server = Server::start();
+    let written = server.ask("PUT", "/v2/keys/other", "value=1").json();
+    let progress = |index: &serde_json::Value| serde_json::json!({ "action": "progress", "node": { "modifiedIndex": index } });
+    let mut poll = watch(&server, "/v2/keys/w?wait=true&progress=1");
+    let mut stream = watch(&server, "/v2/keys/w?wait=true&stream=true&progress=1");
+    assert_eq!((poll.head().status, stream.head().status), (200, 200));
+    assert_eq!(poll.rest(), [progress(&written["node"]["modifiedIndex"])]);
+    let seen = poll.ask("PUT", "/v2/keys/w", "value=seen").json();
+    let written = server.ask("PUT", "/v2/keys/other", "value=2").json();
+    let last = progress(&written["node"]["modifiedIndex"]);
+    let before = std::iter::from_fn(|| stream.event()).take_while(|event| *event != last);
+    let events: Vec<_> = before.filter(|event| event["action"] != "progress").collect();
+    assert_eq!(events, [seen]);
+    assert_eq!(stream.event(), Some(last), "it goes on");
+}
+
+#[test]
 fn recursive_watches_hear_what_is_below() {
     let server = Server::start();
     let mut stream = watch(&server, "/v2/keys/a?wait=true&recursive=true&stream=true");

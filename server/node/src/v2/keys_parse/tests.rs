@@ -37,7 +37,8 @@ const ACTIONS: &[(&str, &str, &str)] = &[
         "Watch {",
         "recursive: false, stream: true, since: Some(7)",
     ),
-    ("GET /a?stream=true&waitIndex=3", "Get {", ""),
+    ("GET /a?stream=true&waitIndex=3&progress=x", "Get {", ""),
+    ("GET /a?wait=true&progress=0", "Watch {", "progress: None"),
     (
         "GET /a?wait=1&recursive=1",
         "Watch {",
@@ -147,6 +148,10 @@ const WRONG: &[(&str, &str)] = &[
     ("GET /a?wait=yes", "209 invalid value for \"wait\""),
     ("DELETE /a?dir=no", "209 invalid value for \"dir\""),
     ("HEAD /a?quorum=no", "209 invalid value for \"quorum\""),
+    (
+        "GET /a?wait=true&progress=soon",
+        "209 invalid value for \"progress\"",
+    ),
     ("GET /a?stream=zzz", "209 invalid value for \"stream\""),
     (
         "HEAD /a?wait=true",

@@ -318,6 +318,7 @@ impl<'a> Queue<'a> {
             recursive: false,
             stream: false,
             since: Some(since),
+            progress: None,
         };
         match self.handle.watch(request).await? {
             WatchResponse::Open { receiver, .. } => Ok(Some(receiver)),
