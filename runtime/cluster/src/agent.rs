@@ -111,7 +111,7 @@ pub(crate) async fn write_host(
 }
 
 /// Tells what runs here and what the host has, whenever that changes.
-pub(crate) async fn tell_status(host: Arc<Active>) {
+pub(crate) async fn tell_status(store: EtcdClient, host: Arc<Active>) {
     let key = key("status", &host.id);
     let (mut told, mut due) = (None, Instant::now());
     loop {
@@ -137,10 +137,7 @@ pub(crate) async fn tell_status(host: Arc<Active>) {
                 is_same && (!is_due || is_stored() && is_as_busy(told, &status, memory("MemTotal:")))
             });
             if !is_told {
-                let written = host
-                    .store
-                    .set(&key, &text_of(&status), &SetOptions::default())
-                    .await;
+                let written = store.set(&key, &text_of(&status), &SetOptions::default()).await;
                 written.map_err(|error| Refusal::unavailable(error.chain()))?;
                 told = Some(status);
             }

@@ -316,17 +316,15 @@ impl Cluster {
     /// Starts the tasks that speak for this host in the store.
     fn start_agents(&self, active: &Arc<Active>) -> JoinSet<()> {
         let mut agents = JoinSet::new();
+        // The renewals keep the connection open for the rare status.
+        let store = active.store.clone().keeping_connections_for(KEPT_CONNECTION);
         agents.spawn(hold_lease(
-            active
-                .store
-                .clone()
-                .keeping_connections_for(KEPT_CONNECTION)
-                .with_limit(LONGEST_WRITE),
+            store.clone().with_limit(LONGEST_WRITE),
             active.id.clone(),
             active.lease.clone(),
         ));
         agents.spawn(listen_to_engine(Arc::clone(active)));
-        agents.spawn(tell_status(Arc::clone(active)));
+        agents.spawn(tell_status(store, Arc::clone(active)));
         agents.spawn(crate::copies::run(Arc::clone(active)));
         agents.spawn(crate::schedule::run(Arc::clone(active)));
         agents.spawn(upkeep::run(self.this.clone(), Arc::clone(active)));

@@ -19,8 +19,12 @@ const DIRECTORIES: u32 = 100;
 /// Longest wait for one answer.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Each other client sends a request this often.
+/// Each kind of other request is due this often.
 const PACE: Duration = Duration::from_millis(5);
+
+/// Clients that take turns with one kind of request. A single one falls further and further behind as soon as each of its requests
+/// takes longer than [`PACE`].
+const MANY: u32 = 16;
 
 /// The least time of a measurement. A request that takes less is repeated, or followed by quiet if it cannot be.
 const WINDOW: Duration = Duration::from_secs(3);
@@ -111,23 +115,30 @@ fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyho
         command(berth, leader, &["backup", &backup.to_string_lossy()])?;
         Ok(std::fs::remove_file(&backup)?)
     };
-    let requests: [(&str, bool, Request<'_>); 6] = [
-        ("none", false, &|| Ok(())),
-        ("GET of all keys", true, &|| {
+    let put_large = || send("PUT", "/v2/keys/large", &value);
+    let requests: [(&str, bool, u32, Request<'_>); 7] = [
+        ("none", false, 1, &|| Ok(())),
+        ("GET of all keys", true, 1, &|| {
             send("GET", "/v2/keys/?recursive=true", "")
         }),
-        ("the same, sorted and with quorum", true, &|| {
+        ("the same, sorted and with quorum", true, 1, &|| {
             send("GET", "/v2/keys/?recursive=true&sorted=true&quorum=true", "")
         }),
-        ("backup", true, &take_backup),
-        ("PUT of 1 MiB", true, &|| send("PUT", "/v2/keys/large", &value)),
-        ("DELETE of all keys", false, &|| {
+        ("backup", true, 1, &take_backup),
+        ("PUT of 1 MiB", true, 1, &put_large),
+        (
+            "the same, the others' requests from 32 clients",
+            true,
+            MANY,
+            &put_large,
+        ),
+        ("DELETE of all keys", false, 1, &|| {
             send("DELETE", "/v2/keys/fill?recursive=true", "")
         }),
     ];
     let (mut rows, mut alone) = (Vec::new(), None);
-    for (name, repeats, request) in requests {
-        let (takes, waits) = beside_others(leader, repeats, request).context(name.to_owned())?;
+    for (name, repeats, clients, request) in requests {
+        let (takes, waits) = beside_others(leader, repeats, clients, request).context(name.to_owned())?;
         let (p99, longest) = (waits[waits.len() * 99 / 100], waits[waits.len() - 1]);
         let figures = [takes, p99, p99 - *alone.get_or_insert(p99), longest];
         let figures = figures.map(|figure| format!("{figure:.1} ms"));
@@ -139,11 +150,21 @@ fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyho
 type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
 
 /// The milliseconds of the slowest such request, and those that the other clients waited meanwhile, in rising order.
-fn beside_others(leader: SocketAddr, repeats: bool, request: Request<'_>) -> anyhow::Result<(f64, Vec<f64>)> {
+fn beside_others(
+    leader: SocketAddr,
+    repeats: bool,
+    clients: u32,
+    request: Request<'_>,
+) -> anyhow::Result<(f64, Vec<f64>)> {
     ask(leader, OTHERS[0])?;
     let over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let others = OTHERS.map(|other| scope.spawn(move || keep_asking(leader, other, over)));
+        let begun = Instant::now();
+        let others = (0..clients).flat_map(|turn| {
+            let rhythm = (begun + PACE * turn, PACE * clients);
+            OTHERS.map(|other| scope.spawn(move || keep_asking(leader, other, rhythm, over)))
+        });
+        let others: Vec<_> = others.collect();
         let takes = fill_window(repeats, request);
         over.store(true, Ordering::Relaxed);
         let mut waits = Vec::new();
@@ -173,9 +194,10 @@ fn fill_window(repeats: bool, request: Request<'_>) -> anyhow::Result<f64> {
 fn keep_asking(
     leader: SocketAddr,
     request: (&str, &str, &str),
+    (mut due, pace): (Instant, Duration),
     over: &AtomicBool,
 ) -> anyhow::Result<Vec<f64>> {
-    let (mut due, mut waits, mut end) = (Instant::now(), Vec::new(), None);
+    let (mut waits, mut end) = (Vec::new(), None);
     while end.is_none_or(|end| due < end) {
         wait_until(due);
         if let Err(error) = ask(leader, request) {
@@ -186,7 +208,7 @@ fn keep_asking(
             due.elapsed() < PATIENCE,
             "the store does not keep up with the other clients"
         );
-        due += PACE;
+        due += pace;
         end = end.or_else(|| over.load(Ordering::Relaxed).then(Instant::now));
     }
     Ok(waits)
