@@ -21,6 +21,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+/// Freeing more nodes than this would hold up requests for milliseconds.
+const MANY_NODES: usize = 10_000;
+
+/// In this time the requests that read a state have let go of it.
+const LAST_READERS: Duration = Duration::from_millis(500);
+
 /// What readers can tell two states apart by. What is proposed but not applied does not count.
 #[derive(PartialEq)]
 struct Position {
@@ -126,12 +132,17 @@ impl Effects {
         }
         self.times.observe(replica.store().cluster_ms(), now);
         self.published = position;
-        self.shared.published.store(Arc::new(Published {
-            view: replica.view(),
+        let view = replica.view();
+        let nodes = view.len();
+        let before = self.shared.published.swap(Arc::new(Published {
+            view,
             status,
             level: replica.level(),
             times: self.times.offsets,
         }));
+        if before.view.len() > nodes + MANY_NODES {
+            free_aside(before);
+        }
     }
 
     /// Hands the watches of v3 what is published, with the changes that a compaction of the same batch took.
@@ -350,6 +361,17 @@ impl Effects {
         {
             tracing::error!("the snapshot's thread panicked");
         }
+    }
+}
+
+/// Has a thread of its own be the last to hold a state, and so free the nodes that only this state has.
+fn free_aside(state: Arc<Published>) {
+    let free = move || {
+        std::thread::sleep(LAST_READERS);
+        drop(state);
+    };
+    if let Err(error) = std::thread::Builder::new().name("free".to_owned()).spawn(free) {
+        tracing::debug!(%error, "no thread frees the removed keys");
     }
 }
 

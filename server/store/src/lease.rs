@@ -5,11 +5,12 @@ use crate::apply::Store;
 use crate::command::Put;
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::error::{StoreError, code};
-use crate::key::Key;
+use crate::key::{Key, below};
 use crate::tree::Node;
 use imbl::{OrdMap, OrdSet};
 use std::fmt;
 use std::num::NonZeroU64;
+use std::ops::Bound;
 
 /// Names a lease for as long as anything hangs on it: the index of the first write that did. The same key may be a lease
 /// again after it was gone, under another number.
@@ -118,6 +119,16 @@ impl Leases {
             let deadline = Some(planned.map_or(now, |planned| planned.min(now)));
             self.by_number.insert(number, Lease { key: None, deadline });
             self.over.insert(number);
+        }
+    }
+
+    /// The same for all keys below a directory.
+    pub(crate) fn end_below(&mut self, directory: &Key, now: u64) {
+        let (from, to) = below(directory.as_bytes());
+        let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
+        let keys = self.by_key.range::<_, [u8]>(range).map(|(key, _)| key.clone());
+        for key in keys.collect::<Vec<_>>() {
+            self.end(&key, now);
         }
     }
 

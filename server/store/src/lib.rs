@@ -16,6 +16,7 @@ mod event;
 mod history;
 mod key;
 mod lease;
+mod pages;
 mod read;
 mod remove;
 mod snapshot;

@@ -68,21 +68,16 @@ impl Store {
     /// Removes a node with all below it, in one event.
     fn remove(&mut self, action: Action, key: &Key, node: &Node, applied: &mut Applied) {
         let index = self.index + 1;
-        let below: Vec<Key> = match node.is_dir() {
-            true => self
-                .tree
-                .descendants(key.as_bytes())
-                .map(|(key, _)| key.clone())
-                .collect(),
-            false => Vec::new(),
-        };
-        if !below.is_empty() {
-            applied.removals.push((index, self.tree.clone()));
-        }
         let prev = Some(self.shown(key, node));
-        for key in below.iter().rev().chain([key]) {
-            self.take_node(key);
+        if node.is_dir() && self.tree.descendants(key.as_bytes()).next().is_some() {
+            applied.removals.push((index, self.tree.clone()));
+            self.tree.remove_descendants(key, |key, node| {
+                self.deadlines.cancel(node.deadline, key);
+                self.leases.moved(key, node.lease, None);
+            });
+            self.leases.end_below(key, self.cluster_ms);
         }
+        self.take_node(key);
         let event = Event {
             action,
             index,

@@ -5,7 +5,7 @@
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::key::{Key, Value, below};
 use crate::lease::LeaseNumber;
-use imbl::OrdMap;
+use crate::pages::Pages;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -24,6 +24,11 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn is_dir(&self) -> bool {
         self.value.is_none()
+    }
+
+    /// Whether it ends some time.
+    pub(crate) fn is_timed(&self) -> bool {
+        self.deadline.is_some() || self.lease.is_some()
     }
 
     fn hash(&self, key: &Key) -> u64 {
@@ -55,9 +60,7 @@ pub(crate) enum Lookup {
 /// A clone is cheap and shares everything.
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
-    nodes: OrdMap<Key, Arc<Node>>,
-    /// The sum of the hashes of all nodes, so it does not depend on the order of writes.
-    hash: u64,
+    nodes: Pages,
 }
 
 impl Tree {
@@ -85,7 +88,7 @@ impl Tree {
     }
 
     pub(crate) fn contains(&self, key: &Key) -> bool {
-        key.is_root() || self.nodes.contains_key(key.as_bytes())
+        key.is_root() || self.get(key).is_some()
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&Arc<Node>> {
@@ -96,21 +99,25 @@ impl Tree {
         self.nodes.len()
     }
 
+    /// The sum of the hashes of all nodes.
     pub(crate) fn hash(&self) -> u64 {
-        self.hash
+        self.nodes.hash()
     }
 
     pub(crate) fn insert(&mut self, key: &Key, node: Node) -> Option<Arc<Node>> {
-        self.hash = self.hash.wrapping_add(node.hash(key));
-        let old = self.nodes.insert(key.clone(), Arc::new(node))?;
-        self.hash = self.hash.wrapping_sub(old.hash(key));
-        Some(old)
+        let hash = node.hash(key);
+        self.nodes.insert(key, node, hash)
     }
 
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Arc<Node>> {
-        let old = self.nodes.remove(key.as_bytes())?;
-        self.hash = self.hash.wrapping_sub(old.hash(key));
-        Some(old)
+        self.nodes.remove(key.as_bytes())
+    }
+
+    /// Removes everything strictly below a key, and shows those nodes to `timed` that have a deadline or hang on a lease. Only they
+    /// cost a step each.
+    pub(crate) fn remove_descendants(&mut self, key: &Key, timed: impl FnMut(&Key, &Node)) {
+        let (from, to) = below(key.as_bytes());
+        self.nodes.remove_between(&from, &to, timed);
     }
 
     /// Everything strictly below a key, in the order of bytes.
@@ -128,8 +135,10 @@ impl Tree {
         from: &[u8],
         to: &[u8],
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
+        let to = to.to_vec();
         self.nodes
-            .range::<_, [u8]>((Bound::Included(from), Bound::Excluded(to)))
+            .range(Bound::Included(from))
+            .take_while(move |(key, _)| *key.as_bytes() < *to)
     }
 
     /// The nodes after a key, in the order of bytes.
@@ -137,8 +146,7 @@ impl Tree {
         &'a self,
         key: &[u8],
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
-        self.nodes
-            .range::<_, [u8]>((Bound::Excluded(key), Bound::Unbounded))
+        self.nodes.range(Bound::Excluded(key))
     }
 }
 

@@ -1,0 +1,226 @@
+//! An ordered map of nodes in pages, each of which knows the sum of its hashes: a range goes page by page, not node by node.
+
+use crate::key::Key;
+use crate::tree::Node;
+use imbl::OrdMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// A page with more nodes is split. That, and the two ends of a range, cost a step for each node of a page.
+const PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
+
+/// A node and its hash, which is kept so that nothing has to read a value again.
+type Hashed = (Arc<Node>, u64);
+
+#[derive(Clone, Default)]
+struct Page {
+    nodes: OrdMap<Key, Hashed>,
+    /// The sum of the hashes.
+    hash: u64,
+    /// How many of the nodes end some time.
+    timed: usize,
+}
+
+impl Page {
+    fn insert(&mut self, key: Key, new: Hashed) -> Option<Hashed> {
+        self.hash = self.hash.wrapping_add(new.1);
+        self.timed += usize::from(new.0.is_timed());
+        self.nodes.insert(key, new).inspect(|old| self.forget(old))
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Option<Hashed> {
+        self.nodes.remove(key).inspect(|old| self.forget(old))
+    }
+
+    fn forget(&mut self, (node, hash): &Hashed) {
+        self.hash = self.hash.wrapping_sub(*hash);
+        self.timed -= usize::from(node.is_timed());
+    }
+
+    /// Moves the last so many nodes to a new page; gives it with its first key.
+    fn split_off(&mut self, count: usize) -> Option<(Key, Page)> {
+        let moved: Vec<Key> = self.nodes.keys().rev().take(count).cloned().collect();
+        let mut upper = Page::default();
+        for key in moved.iter().rev() {
+            upper.insert(key.clone(), self.remove(key.as_bytes())?);
+        }
+        Some((moved.last()?.clone(), upper))
+    }
+}
+
+/// A clone is cheap and shares everything. Where pages begin depends on the order of writes, and shows nowhere.
+#[derive(Clone, Default)]
+pub(crate) struct Pages {
+    /// Each has the keys from its own up to that of the next. None is empty.
+    pages: OrdMap<Key, Page>,
+    len: usize,
+    /// The sum of the hashes of all nodes, so it does not depend on the order of writes.
+    hash: u64,
+}
+
+impl Pages {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<Node>> {
+        let (_, page) = self.pages.get_prev(key)?;
+        page.nodes.get(key).map(|(node, _)| node)
+    }
+
+    pub(crate) fn insert(&mut self, key: &Key, node: Node, hash: u64) -> Option<Arc<Node>> {
+        let first = self.pages.get_prev(key.as_bytes());
+        let first = first.map_or_else(Key::root, |(first, _)| first.clone());
+        let is_last = self.pages.get_max().is_some_and(|(last, _)| *last == first);
+        let page = self.pages.entry(first).or_default();
+        let old = page.insert(key.clone(), (Arc::new(node), hash));
+        if page.nodes.len() > PAGE_NODES {
+            // Keys that come in their order, as those of a snapshot do, leave full pages behind and never move.
+            let appends = is_last && page.nodes.get_max().is_some_and(|(last, _)| last == key);
+            let upper = page.split_off(if appends { 1 } else { PAGE_NODES / 2 });
+            self.pages.extend(upper);
+        }
+        self.len += 1;
+        self.hash = self.hash.wrapping_add(hash);
+        old.map(|old| self.forget(old))
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Arc<Node>> {
+        let first = self.pages.get_prev(key)?.0.clone();
+        let page = self.pages.get_mut(&first)?;
+        let old = page.remove(key)?;
+        if page.nodes.is_empty() {
+            self.pages.remove(&first);
+        }
+        Some(self.forget(old))
+    }
+
+    fn forget(&mut self, (node, hash): Hashed) -> Arc<Node> {
+        self.len -= 1;
+        self.hash = self.hash.wrapping_sub(hash);
+        node
+    }
+
+    /// Removes the nodes with `from <= key < to`, and shows those to `timed` that would have ended some time.
+    pub(crate) fn remove_between(&mut self, from: &[u8], to: &[u8], mut timed: impl FnMut(&Key, &Node)) {
+        let is_within = |key: &Key| (from..to).contains(&key.as_bytes());
+        let starts = (Bound::Included(from), Bound::Excluded(to));
+        let whole = self.pages.range::<_, [u8]>(starts);
+        let whole = whole.filter(|(_, page)| page.nodes.get_max().is_some_and(|(last, _)| is_within(last)));
+        let whole: Vec<Key> = whole.map(|(first, _)| first.clone()).collect();
+        for page in whole.iter().filter_map(|first| self.pages.remove(first)) {
+            self.len -= page.nodes.len();
+            self.hash = self.hash.wrapping_sub(page.hash);
+            let nodes = page.nodes.iter().filter(|(_, (node, _))| node.is_timed());
+            nodes
+                .take(page.timed)
+                .for_each(|(key, (node, _))| timed(key, node));
+        }
+        let rest = self.range(Bound::Included(from)).map(|(key, _)| key);
+        let rest: Vec<Key> = rest.take_while(|key| is_within(key)).cloned().collect();
+        for key in rest {
+            if let Some(node) = self.remove(key.as_bytes()).filter(|node| node.is_timed()) {
+                timed(&key, &node);
+            }
+        }
+    }
+
+    /// The nodes from a key on, in the order of bytes.
+    pub(crate) fn range<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
+        let key = match from {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => &[],
+        };
+        let first = self.pages.get_prev(key);
+        let first = first.map(|(_, page)| page.nodes.range::<_, [u8]>((from, Bound::Unbounded)));
+        let later = self
+            .pages
+            .range::<_, [u8]>((Bound::Excluded(key), Bound::Unbounded));
+        let all = first
+            .into_iter()
+            .flatten()
+            .chain(later.flat_map(|(_, page)| &page.nodes));
+        all.map(|(key, (node, _))| (key, node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Bound, Key, Node, PAGE_NODES, Pages};
+    use std::collections::BTreeMap;
+
+    fn key(number: u32) -> Key {
+        Key::parse(format!("/{number:04}")).unwrap()
+    }
+
+    /// Its hash is its `modified`.
+    fn node(hash: u64) -> Node {
+        Node {
+            value: None,
+            created: 0,
+            modified: hash,
+            deadline: hash.is_multiple_of(16).then_some(1),
+            lease: None,
+        }
+    }
+
+    #[test]
+    fn pages_are_one_ordered_map() {
+        for seed in 0..20 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (mut pages, mut plain) = (Pages::default(), BTreeMap::new());
+            for _ in 0..2_000 {
+                let (number, hash) = (random.u32(..400), random.u64(..));
+                let at = key(number);
+                match random.u8(..100) {
+                    0 => {
+                        let (to, mut timed) = (key(number + random.u32(1..200)), BTreeMap::new());
+                        pages.remove_between(at.as_bytes(), to.as_bytes(), |key, node| {
+                            assert!(timed.insert(key.clone(), node.clone()).is_none());
+                        });
+                        let mut gone = plain.split_off(&at);
+                        plain.append(&mut gone.split_off(&to));
+                        gone.retain(|_, node: &mut Node| node.is_timed());
+                        assert_eq!(timed, gone);
+                    }
+                    1..25 => assert_eq!(pages.remove(at.as_bytes()).as_deref(), plain.remove(&at).as_ref()),
+                    _ => {
+                        let old = pages.insert(&at, node(hash), hash);
+                        assert_eq!(old.as_deref(), plain.insert(at.clone(), node(hash)).as_ref());
+                    }
+                }
+                let sum = plain
+                    .values()
+                    .fold(0, |sum: u64, node| sum.wrapping_add(node.modified));
+                assert_eq!((pages.len(), pages.hash()), (plain.len(), sum));
+                let at = key(random.u32(..400));
+                assert_eq!(pages.get(at.as_bytes()).map(|node| &**node), plain.get(&at));
+                let later = pages
+                    .range(Bound::Excluded(at.as_bytes()))
+                    .map(|(key, node)| (key, &**node));
+                let wanted = plain.range::<Key, _>((Bound::Excluded(&at), Bound::Unbounded));
+                assert!(later.take(30).eq(wanted.take(30)), "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_order_of_keys_makes_small_pages() {
+        let rising: Vec<u32> = (0..800).collect();
+        let falling_behind_a_full_page = (0..8).chain((8..800).rev()).collect();
+        for (numbers, least) in [(rising, PAGE_NODES), (falling_behind_a_full_page, PAGE_NODES / 2)] {
+            let mut pages = Pages::default();
+            for number in numbers {
+                pages.insert(&key(number), node(1), 1);
+            }
+            assert!(pages.pages.len() <= 800 / least + 1, "{}", pages.pages.len());
+        }
+    }
+}
