@@ -120,7 +120,7 @@ fn modules_do_not_know_each_other_in_a_circle() {
 }
 
 /// Files of the command line that may name the crates of servers, besides those that start them: the hidden modes, and settings.
-const KNOW_SERVERS: [&str; 3] = ["main.rs", "discover.rs", "args/servers.rs"];
+const KNOW_SERVERS: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
 
 #[test]
 fn only_daemons_start_servers() {
