@@ -14,21 +14,22 @@ use crate::programs::{SHORT, clean, need};
 use crate::server::{Server, ask};
 
 /// Seconds that the leader's key lives without a renewal.
-const TTL: u64 = 15;
+pub(crate) const TTL: u64 = 15;
 /// Seconds between two looks of a node at the store.
-const LOOP: u64 = 2;
+pub(crate) const LOOP: u64 = 2;
 /// Seconds that a node repeats a failed request to the store.
 const RETRY: u64 = 3;
 /// Longest time for initdb, a first start and a copy of the data on a busy machine.
 const LONGEST_BOOTSTRAP: Duration = Duration::from_secs(60);
 /// After the key has ended: one loop of the replica, and slack for a busy machine.
-const SLACK: Duration = Duration::from_secs(LOOP + 5);
+pub(crate) const SLACK: Duration = Duration::from_secs(LOOP + 5);
 /// What the first process of a node does. The node has namespaces of its own: when this shell is killed, the kernel
 /// kills the rest with it, as a power cut would, and the shared memory that a killed PostgreSQL leaves goes too.
 const NODE: &str = "mount -t tmpfs none /dev/shm && runuser -u postgres -- /usr/bin/patroni \"$0\"; exit $?";
 
 /// The folder of PostgreSQL's programs, whatever its version.
-fn postgresql() -> PathBuf {
+pub(crate) fn postgresql() -> PathBuf {
+    need("/usr/bin/patroni", "patroni");
     let mut versions: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
@@ -43,17 +44,17 @@ fn postgresql() -> PathBuf {
 }
 
 /// A Patroni with its PostgreSQL, in a process namespace of its own.
-struct Node {
+pub(crate) struct Node {
     name: String,
     rest: u16,
     database: u16,
     config: PathBuf,
     log: PathBuf,
-    process: Process,
+    pub(crate) process: Process,
 }
 
 impl Node {
-    fn start(server: &Server, programs: &Path, number: u16) -> Self {
+    fn start(server: &Server, programs: &Path, api: &str, number: u16) -> Self {
         let (name, rest, database) = (format!("pg{number}"), 8008 + number, 5432 + number);
         let folder = server.folder().join(&name);
         fs::create_dir(&folder).unwrap();
@@ -71,7 +72,7 @@ impl Node {
             database,
             &folder,
             programs,
-            &server.address().to_string(),
+            &format!("{api}: {{host: '{}'}}", server.address()),
         );
         fs::write(&config, text).unwrap();
         let log = server.folder().join(format!("{name}.log"));
@@ -152,7 +153,7 @@ fn configuration(
 namespace: /service/
 name: {name}
 restapi: {{listen: '127.0.0.1:{rest}', connect_address: '127.0.0.1:{rest}'}}
-etcd: {{host: '{store}'}}
+{store}
 bootstrap:
   dcs:
     ttl: {TTL}
@@ -200,26 +201,45 @@ fn wait_for_role(node: &mut Node, role: &str, limit: Duration) {
     });
 }
 
+/// A leader and its replica, which has the leader's row. `api` names the section of the configuration: `etcd` or `etcd3`.
+pub(crate) fn pair(server: &Server, programs: &Path, api: &str) -> (Node, Node) {
+    let mut first = Node::start(server, programs, api, 0);
+    wait_for_role(&mut first, "master", LONGEST_BOOTSTRAP);
+    let mut second = Node::start(server, programs, api, 1);
+    wait_for_role(&mut second, "replica", LONGEST_BOOTSTRAP);
+    first
+        .ask(programs, "CREATE TABLE t AS SELECT 'before' AS v")
+        .unwrap();
+    until("the row on the replica", SHORT, || {
+        (second.ask(programs, "SELECT v FROM t").ok()? == "before").then_some(())
+    });
+    (first, second)
+}
+
+/// The replica leads and takes writes, and the old leader comes back as its replica.
+pub(crate) fn expect_return(programs: &Path, first: &mut Node, second: &mut Node) {
+    wait_for_role(second, "master", SHORT);
+    until("a write to the new leader", SHORT, || {
+        second.ask(programs, "INSERT INTO t VALUES ('after')").ok()
+    });
+
+    first.restart();
+    wait_for_role(first, "replica", LONGEST_BOOTSTRAP);
+    until("the new row on the old leader", SHORT, || {
+        (first.ask(programs, "SELECT count(*) FROM t").ok()? == "2").then_some(())
+    });
+}
+
 #[test]
 fn patroni_fails_over_when_the_leader_dies() {
-    need("/usr/bin/patroni", "patroni");
     need("/usr/lib/python3/dist-packages/etcd/client.py", "python3-etcd");
     let programs = postgresql();
     in_own_network(|| {
         let server = Server::start();
         // The database's own user goes through this folder.
         fs::set_permissions(server.folder(), fs::Permissions::from_mode(0o755)).unwrap();
-        let mut first = Node::start(&server, &programs, 0);
-        wait_for_role(&mut first, "master", LONGEST_BOOTSTRAP);
-        let mut second = Node::start(&server, &programs, 1);
-        wait_for_role(&mut second, "replica", LONGEST_BOOTSTRAP);
+        let (mut first, mut second) = pair(&server, &programs, "etcd");
         expect_keys(&server, &first, &second);
-        first
-            .ask(&programs, "CREATE TABLE t AS SELECT 'before' AS v")
-            .unwrap();
-        until("the row on the replica", SHORT, || {
-            (second.ask(&programs, "SELECT v FROM t").ok()? == "before").then_some(())
-        });
 
         let lock = leader(&server).unwrap();
         let (index, left) = (
@@ -240,16 +260,7 @@ fn patroni_fails_over_when_the_leader_dies() {
             "the key ended after {took:?} though it had {left} s left"
         );
         assert!(took <= limit, "the fail-over took {took:?}, more than {limit:?}");
-        wait_for_role(&mut second, "master", SHORT);
-        until("a write to the new leader", SHORT, || {
-            second.ask(&programs, "INSERT INTO t VALUES ('after')").ok()
-        });
-
-        first.restart();
-        wait_for_role(&mut first, "replica", LONGEST_BOOTSTRAP);
-        until("the new row on the old leader", SHORT, || {
-            (first.ask(&programs, "SELECT count(*) FROM t").ok()? == "2").then_some(())
-        });
+        expect_return(&programs, &mut first, &mut second);
         expect_list(&server, &first, &second);
     });
 }
@@ -313,7 +324,7 @@ fn next_event(server: &Server, index: &mut u64) -> Value {
 }
 
 /// Patroni's own view, as its operator gets it.
-fn expect_list(server: &Server, first: &Node, second: &Node) {
+pub(crate) fn expect_list(server: &Server, first: &Node, second: &Node) {
     let mut patronictl = clean("/usr/bin/patronictl", server.folder());
     patronictl
         .arg("-c")

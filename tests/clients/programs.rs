@@ -2,12 +2,13 @@
 //! of the caller's settings.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use berth_harness::{Finished, run};
+use berth_harness::{Finished, full, run};
 
 /// Longest time of an installation: a registry's answer and a build of everything on a busy machine.
 const LONGEST_INSTALL: Duration = Duration::from_secs(400);
@@ -15,6 +16,10 @@ const LONGEST_INSTALL: Duration = Duration::from_secs(400);
 pub(crate) const SHORT: Duration = Duration::from_secs(20);
 /// Longest time of a client's run that waits for times to live and for other clients.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
+
+pub(crate) const GO: &str = "/usr/bin/go";
+/// Where Debian has the sources of etcd.
+pub(crate) const ETCD_SOURCES: &str = "/usr/share/gocode/src/go.etcd.io/etcd";
 
 /// One installation at a time: the registries' clients share their caches.
 static INSTALLING: Mutex<()> = Mutex::new(());
@@ -41,6 +46,14 @@ pub(crate) fn need(file: &str, package: &str) {
     );
 }
 
+/// Whether this is the full run. If not, it says that `what` is left out, past the runner, which hides what tests print.
+pub(crate) fn is_full_run(what: &str) -> bool {
+    if !full() {
+        writeln!(std::io::stderr(), "skipped without BERTH_TEST_FULL=1: {what}").unwrap();
+    }
+    full()
+}
+
 /// A command with a clean environment: no proxy, no endpoint, no credential of the caller.
 pub(crate) fn clean(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Command {
     let mut command = Command::new(program);
@@ -56,10 +69,14 @@ pub(crate) fn clean(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Comman
 
 /// Runs an installation step, with the caller's environment, for that is where a registry is set.
 pub(crate) fn install(what: &str, command: &mut Command) -> Finished {
+    install_within(what, LONGEST_INSTALL, command)
+}
+
+fn install_within(what: &str, limit: Duration, command: &mut Command) -> Finished {
     let _one = INSTALLING
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
-    let finished = run(command.stdin(std::process::Stdio::null()), LONGEST_INSTALL);
+    let finished = run(command.stdin(std::process::Stdio::null()), limit);
     assert_eq!(
         finished.code, 0,
         "{what} could not be installed, so what it would show is not shown:\n{}{}",
@@ -68,10 +85,36 @@ pub(crate) fn install(what: &str, command: &mut Command) -> Finished {
     finished
 }
 
+/// Builds the Go tests of `package` into one program, from Debian's sources, without network or C compiler.
+pub(crate) fn go_tests(name: &str, package: &Path) -> PathBuf {
+    need(GO, "golang-go");
+    let suite = kept(name).join("suite");
+    let mut go = Command::new(GO);
+    go.args(["test", "-c", "-o"])
+        .arg(&suite)
+        .current_dir(package)
+        .env("GO111MODULE", "off")
+        .env("CGO_ENABLED", "0")
+        .env("GOPATH", "/usr/share/gocode")
+        .env("GOCACHE", kept("go-cache"))
+        .env_remove("GOFLAGS");
+    install(name, &mut go);
+    suite
+}
+
 /// The folder `name` with what `command` puts into the folder that it is given; made once and kept.
 ///
 /// The name carries the versions. A half-made folder is never seen: it gets its name when it is complete.
 pub(crate) fn installed(name: &str, command: impl FnOnce(&Path) -> Command) -> PathBuf {
+    installed_within(name, LONGEST_INSTALL, command)
+}
+
+/// The same for what takes longer.
+pub(crate) fn installed_within(
+    name: &str,
+    limit: Duration,
+    command: impl FnOnce(&Path) -> Command,
+) -> PathBuf {
     static ONCE: Mutex<()> = Mutex::new(());
     let _once = ONCE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let parent = kept("installed");
@@ -82,7 +125,7 @@ pub(crate) fn installed(name: &str, command: impl FnOnce(&Path) -> Command) -> P
     let making = parent.join(format!("{name}.{}", std::process::id()));
     let _ = fs::remove_dir_all(&making);
     fs::create_dir_all(&making).unwrap();
-    install(name, &mut command(&making));
+    install_within(name, limit, &mut command(&making));
     if fs::rename(&making, &complete).is_err() {
         assert!(complete.exists(), "{} could not get its name", making.display());
         // Another run was faster; its copy is the same.

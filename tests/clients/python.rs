@@ -1,5 +1,6 @@
-//! python-etcd: keys, error classes, watches, locks and an election. The scripts stand in `python/`.
+//! python-etcd and python-etcd3: keys, error classes, watches, locks and an election. The scripts stand in `python/`.
 
+use std::path::Path;
 use std::process::Command;
 
 use berth_harness::run;
@@ -23,11 +24,20 @@ fn script(name: &str) {
             .args(PINS);
         pip
     });
+    play(name, &library);
+}
+
+fn script_of_v3(name: &str) {
+    need("/usr/lib/python3/dist-packages/etcd3", "python3-etcd3");
+    play(name, Path::new("/usr/lib/python3/dist-packages"));
+}
+
+fn play(name: &str, library: &Path) {
     in_own_network(|| {
         let server = Server::start();
         let mut python = clean(PYTHON, server.folder());
         python
-            .env("PYTHONPATH", &library)
+            .env("PYTHONPATH", library)
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .arg(source("python").join(name))
             .arg(PORT.to_string());
@@ -58,4 +68,14 @@ fn python_etcd_locks_exclude_each_other() {
 #[test]
 fn python_etcd_elects_one_leader_after_another() {
     script("election.py");
+}
+
+#[test]
+fn python_etcd3_works_with_keys_and_transactions() {
+    script_of_v3("v3_keys.py");
+}
+
+#[test]
+fn python_etcd3_watches_leases_and_locks() {
+    script_of_v3("v3_watches.py");
 }

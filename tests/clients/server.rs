@@ -10,6 +10,11 @@ pub(crate) const PORT: u16 = 2379;
 /// The reference's own peer port, out of the way of members that a test starts.
 const PEER_PORT: u16 = 23_800;
 
+/// Whether etcd is under test in the place of Berth.
+pub(crate) fn is_reference() -> bool {
+    std::env::var_os("REFERENCE").is_some()
+}
+
 /// A fresh one-member server on a fixed port of the test's own loopback.
 #[derive(Debug)]
 pub(crate) struct Server {
@@ -33,7 +38,7 @@ impl Server {
     /// Starts it on `port`.
     pub(crate) fn start_on(port: u16) -> Self {
         let scratch = Scratch::new();
-        let program = if std::env::var_os("REFERENCE").is_some() {
+        let program = if is_reference() {
             Program::Etcd(Etcd::start_at(&scratch, port, PEER_PORT))
         } else {
             let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));

@@ -10,6 +10,7 @@ mod engine;
 mod engine_reload;
 mod flags;
 mod gateway;
+mod grpc;
 mod hostile;
 mod member;
 mod members;

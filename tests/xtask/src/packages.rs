@@ -77,6 +77,11 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     REGISTRY,
     SKOPEO,
     UMOCI,
+    package(
+        "golang-etcd-server-dev",
+        "/usr/share/gocode/src/go.etcd.io/etcd/tests/e2e",
+    ),
+    package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),
     package("openssh-client", "/usr/bin/ssh"),
     package("openssh-server", "/usr/sbin/sshd"),
     package("sudo", "/usr/bin/sudo"),

@@ -1,0 +1,301 @@
+//! etcdctl in its v3 form, 3.4 of this Debian and 3.5 of Debian 13: what its manual shows, on one member and on three.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use berth_harness::{Finished, Process, run, until};
+use serde_json::Value;
+
+use crate::members::Members;
+use crate::network::in_own_network;
+use crate::programs::{SHORT, clean, installed, need, source};
+use crate::server::Server;
+
+/// etcdctl pointed at members.
+#[derive(Clone)]
+pub(crate) struct Etcdctl {
+    program: PathBuf,
+    endpoints: String,
+    folder: PathBuf,
+}
+
+/// Where etcdctl 3.5 is.
+pub(crate) fn newer() -> PathBuf {
+    need("/usr/bin/apt-get", "apt");
+    let folder = installed("etcdctl-debian-13", |folder| {
+        let mut script = Command::new(source("debian13.sh"));
+        script.arg(folder).arg("etcd-client");
+        script
+    });
+    folder.join("usr/bin/etcdctl")
+}
+
+/// Where etcdctl 3.4 is.
+pub(crate) fn older() -> PathBuf {
+    need("/usr/bin/etcdctl", "etcd-client");
+    "/usr/bin/etcdctl".into()
+}
+
+impl Etcdctl {
+    pub(crate) fn new(program: &Path, endpoints: &str, folder: &Path) -> Self {
+        Self {
+            program: program.to_owned(),
+            endpoints: endpoints.to_owned(),
+            folder: folder.to_owned(),
+        }
+    }
+
+    /// The words of `line` are divided by blanks.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = clean(&self.program, &self.folder);
+        command
+            .args(["--endpoints", &self.endpoints])
+            .args(["--dial-timeout=15s", "--command-timeout=15s"])
+            .args(line.split(' '));
+        command
+    }
+
+    pub(crate) fn run(&self, line: &str) -> Finished {
+        run(&mut self.command(line), SHORT)
+    }
+
+    /// The output of a command that must succeed.
+    pub(crate) fn ok(&self, line: &str) -> String {
+        let finished = self.run(line);
+        assert_eq!(finished.code, 0, "etcdctl {line}: {finished:?}");
+        finished.stdout.trim_end_matches('\n').to_owned()
+    }
+
+    pub(crate) fn json(&self, line: &str) -> Value {
+        let text = self.ok(&format!("-w json {line}"));
+        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
+    }
+
+    /// A command that goes on, with its output in the file `name`.
+    pub(crate) fn start(&self, name: &str, line: &str) -> Process {
+        Process::start(&mut self.command(line), &self.folder.join(name))
+    }
+
+    /// The id of a new lease.
+    fn grant(&self, seconds: u32) -> String {
+        let said = self.ok(&format!("lease grant {seconds}"));
+        assert!(said.ends_with(&format!("granted with TTL({seconds}s)")), "{said}");
+        said.split(' ').nth(1).unwrap().to_owned()
+    }
+
+    /// `txn` with compares, what to do if they hold, and what if not.
+    fn txn(&self, parts: [&str; 3]) -> String {
+        let input = self.folder.join("txn");
+        fs::write(&input, parts.map(|part| format!("{part}\n\n")).concat()).unwrap();
+        let finished = run(self.command("txn").stdin(File::open(input).unwrap()), SHORT);
+        finished.ok().to_owned()
+    }
+}
+
+/// Waits until a process has printed `words`.
+pub(crate) fn wait_for(process: &Process, words: &str) {
+    until(&format!("{words:?} in the output"), SHORT, || {
+        process.output().contains(words).then_some(())
+    });
+}
+
+/// Plays `test` with both versions side by side, each on a fresh member.
+fn with_each(test: impl Fn(&Etcdctl) + Sync) {
+    let test = &test;
+    std::thread::scope(|scope| {
+        for program in [older(), newer()] {
+            scope.spawn(move || {
+                in_own_network(|| {
+                    let server = Server::start();
+                    test(&Etcdctl::new(&program, &server.url(), server.folder()));
+                });
+            });
+        }
+    });
+}
+
+#[test]
+fn etcdctl_3_reads_and_writes_keys_and_their_past() {
+    with_each(|etcdctl| {
+        for line in ["put /a/1 one", "put /a/2 two", "put /b bee"] {
+            assert_eq!(etcdctl.ok(line), "OK");
+        }
+        assert_eq!(etcdctl.ok("put /a/1 uno --prev-kv"), "OK\n/a/1\none");
+        assert_eq!(etcdctl.ok("get /a/ --prefix"), "/a/1\nuno\n/a/2\ntwo");
+        assert_eq!(etcdctl.ok("get /a/1 --rev 4 --print-value-only"), "one");
+        let newest = "get / --from-key --sort-by MODIFY --order DESCEND --limit 2 --keys-only";
+        assert_eq!(etcdctl.ok(newest), "/a/1\n\n/b");
+        let got = etcdctl.json("get /a/1 /c --limit 1 --consistency s");
+        let key = &got["kvs"][0];
+        let numbers = [
+            &got["header"]["revision"],
+            &got["count"],
+            &key["create_revision"],
+            &key["version"],
+        ];
+        assert_eq!(numbers, [5, 3, 2, 2], "{got}");
+
+        let swap = ["value(\"/b\") = \"bee\"", "put /b wasp\ndel /a/2", "get /b"];
+        assert_eq!(etcdctl.txn(swap), "SUCCESS\n\nOK\n\n1");
+        assert_eq!(etcdctl.txn(swap), "FAILURE\n\n/b\nwasp");
+        assert_eq!(etcdctl.ok("del /a --prefix --prev-kv"), "1\n/a/1\nuno");
+
+        let watch = etcdctl.start("watch", "watch /a/ --prefix --rev 5 --prev-kv");
+        assert_eq!(etcdctl.ok("put /a/3 new"), "OK");
+        wait_for(&watch, "new\n");
+        let events = "PUT /a/1 one /a/1 uno DELETE /a/2 two /a/2  DELETE /a/1 uno /a/1  PUT /a/3 new ";
+        assert_eq!(watch.output().replace('\n', " "), events);
+
+        assert_eq!(etcdctl.ok("compaction 6 --physical"), "compacted revision 6");
+        let compacted = "required revision has been compacted";
+        etcdctl.run("get /b --rev 5").refused(compacted);
+        etcdctl.run("watch /b --rev 5").refused(compacted);
+        etcdctl.run("get /b --rev 99").refused("is a future revision");
+        assert_eq!(etcdctl.ok("get /a/1 --rev 6"), "/a/1\nuno");
+    });
+}
+
+#[test]
+fn etcdctl_3_holds_leases_locks_and_offices() {
+    with_each(|etcdctl| {
+        let (long, short) = (etcdctl.grant(600), etcdctl.grant(3));
+        etcdctl.ok(&format!("put short 1 --lease {short}"));
+        etcdctl.ok(&format!("put long 1 --lease {long}"));
+        let told = etcdctl.ok(&format!("lease timetolive {long} --keys"));
+        assert!(
+            told.contains("TTL(600s)") && told.ends_with("attached keys([long])"),
+            "{told}"
+        );
+        let renewed = etcdctl.ok(&format!("lease keep-alive --once {long}"));
+        assert_eq!(renewed, format!("lease {long} keepalived with TTL(600)"));
+        assert!(etcdctl.ok("lease list").contains(&long));
+        assert_eq!(
+            etcdctl.ok(&format!("lease revoke {long}")),
+            format!("lease {long} revoked")
+        );
+        assert_eq!(etcdctl.ok("get long"), "");
+        let late = etcdctl.run(&format!("put long 1 --lease {long}"));
+        late.refused("requested lease not found");
+
+        for (kind, line) in [("lock", "lock door"), ("elect", "elect door me")] {
+            let mut first = etcdctl.start(&format!("{kind}-1"), line);
+            wait_for(&first, "door/");
+            let mut second = etcdctl.start(&format!("{kind}-2"), line);
+            until("two who want it", SHORT, || {
+                (etcdctl.json("get door/ --prefix")["count"] == 2).then_some(())
+            });
+            assert_eq!(second.output(), "");
+            assert!(first.stop().success(), "{}", first.output());
+            wait_for(&second, "door/");
+            assert!(second.stop().success(), "{}", second.output());
+        }
+        assert_eq!(etcdctl.ok("lock door echo inside"), "inside");
+
+        until("the end of a lease", SHORT, || {
+            etcdctl.ok("get short").is_empty().then_some(())
+        });
+        let told = etcdctl.ok(&format!("lease timetolive {short}"));
+        assert_eq!(told, format!("lease {short} already expired"));
+    });
+}
+
+#[test]
+fn etcdctl_3_gives_users_their_rights() {
+    with_each(|etcdctl| {
+        etcdctl.run("auth enable").refused("root user does not exist");
+        for line in [
+            "user add root:secret",
+            "user add alice:hers",
+            "role add app",
+            "role grant-permission app readwrite /app/ --prefix",
+            "user grant-role alice app",
+        ] {
+            etcdctl.ok(line);
+        }
+        // It makes the role `root` and grants it when it hears that this is missing.
+        assert_eq!(etcdctl.ok("auth enable"), "Authentication Enabled");
+        etcdctl.run("get /app/a").refused("user name is empty");
+        etcdctl
+            .run("--user alice:his get /app/a")
+            .refused("authentication failed");
+        assert_eq!(etcdctl.ok("--user alice:hers put /app/a 1"), "OK");
+        for line in ["put /other 1", "get / --prefix", "user list"] {
+            etcdctl
+                .run(&format!("--user alice:hers {line}"))
+                .refused("permission denied");
+        }
+        let role = etcdctl.ok("--user alice:hers role get app");
+        assert_eq!(role.matches("[/app/, /app0) (prefix /app/)").count(), 2, "{role}");
+        assert_eq!(etcdctl.ok("--user root:secret user list"), "alice\nroot");
+        etcdctl.ok("--user root:secret user revoke-role alice app");
+        etcdctl
+            .run("--user alice:hers get /app/a")
+            .refused("permission denied");
+        assert_eq!(
+            etcdctl.ok("--user root:secret auth disable"),
+            "Authentication Disabled"
+        );
+        assert_eq!(etcdctl.ok("get /app/a"), "/app/a\n1");
+    });
+}
+
+/// The id of each member, and that of its leader.
+fn statuses(etcdctl: &Etcdctl) -> Vec<(u64, u64)> {
+    let told = etcdctl.json("endpoint status");
+    let ids = |status: &Value| {
+        Some((
+            status["header"]["member_id"].as_u64()?,
+            status["leader"].as_u64()?,
+        ))
+    };
+    let all = told.as_array().unwrap().iter();
+    all.map(|one| ids(&one["Status"]).unwrap_or_default()).collect()
+}
+
+#[test]
+fn etcdctl_3_looks_after_three_members_and_outlives_their_leader() {
+    let programs = [older(), newer()];
+    in_own_network(|| {
+        let mut members = Members::start();
+        for (round, program) in programs.iter().enumerate() {
+            let etcdctl = Etcdctl::new(program, &members.urls(), members.folder());
+            let listed = etcdctl.ok("member list");
+            assert_eq!(listed.matches(", started, m").count(), 3, "{listed}");
+            let health = etcdctl.json("endpoint health --cluster");
+            let healthy = health
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|one| one["health"] == true);
+            assert_eq!(healthy.count(), 3, "{health}");
+            assert_eq!(etcdctl.ok("alarm list"), "");
+            assert_eq!(etcdctl.ok("defrag").matches("Finished defragmenting").count(), 3);
+
+            let next = (members.leader() + 1) % 3;
+            let id = statuses(&etcdctl)[next].0;
+            etcdctl.ok(&format!("move-leader {id:x}"));
+            until("a leader that all know", SHORT, || {
+                statuses(&etcdctl)
+                    .iter()
+                    .all(|(_, leader)| *leader == id)
+                    .then_some(())
+            });
+
+            let key = format!("key{round}");
+            let lease = etcdctl.grant(600);
+            let put = etcdctl.json(&format!("put {key} before --lease {lease}"));
+            let line = format!("watch {key} --rev {}", put["header"]["revision"]);
+            let watch = etcdctl.start(&key, &line);
+            wait_for(&watch, "before");
+            members.kill(next);
+            assert_ne!(members.leader(), next);
+            until("a renewal by the next leader", SHORT, || {
+                (etcdctl.run(&format!("lease keep-alive --once {lease}")).code == 0).then_some(())
+            });
+            etcdctl.ok(&format!("lease revoke {lease}"));
+            wait_for(&watch, &format!("PUT\n{key}\nbefore\nDELETE\n{key}\n"));
+            members.restart(&[next]);
+        }
+    });
+}

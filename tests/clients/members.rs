@@ -1,0 +1,103 @@
+//! Three members that the clients talk to, whichever program they are.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, until};
+
+use crate::programs::LONG;
+use crate::server::{ask, is_reference};
+
+const SIZE: usize = 3;
+
+/// A fresh cluster on the test's own loopback.
+#[derive(Debug)]
+pub(crate) struct Members {
+    // Declared before the folder, so the processes end before their files go.
+    program: Program,
+    scratch: Scratch,
+}
+
+#[derive(Debug)]
+enum Program {
+    Berth(Cluster),
+    Etcd(EtcdCluster),
+}
+
+impl Members {
+    /// Starts them and waits until each of them serves.
+    pub(crate) fn start() -> Self {
+        let scratch = Scratch::new();
+        let program = if is_reference() {
+            Program::Etcd(EtcdCluster::start(&scratch, SIZE))
+        } else {
+            let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));
+            Program::Berth(Cluster::start(
+                &berth,
+                &scratch,
+                SIZE,
+                &["--snapshot-count", "1000"],
+            ))
+        };
+        let members = Self { program, scratch };
+        (0..SIZE).for_each(|at| members.wait_healthy(at));
+        members
+    }
+
+    fn address(&self, at: usize) -> SocketAddr {
+        match &self.program {
+            Program::Berth(cluster) => cluster.client(at),
+            Program::Etcd(cluster) => cluster.client(at),
+        }
+    }
+
+    /// The client URL of one.
+    pub(crate) fn url(&self, at: usize) -> String {
+        format!("http://{}", self.address(at))
+    }
+
+    /// The client URLs of all, with commas between.
+    pub(crate) fn urls(&self) -> String {
+        let urls: Vec<String> = (0..SIZE).map(|at| self.url(at)).collect();
+        urls.join(",")
+    }
+
+    /// A folder for the files of the test.
+    pub(crate) fn folder(&self) -> &Path {
+        self.scratch.path()
+    }
+
+    /// Waits for a leader.
+    pub(crate) fn leader(&self) -> usize {
+        match &self.program {
+            Program::Berth(cluster) => cluster.leader(),
+            Program::Etcd(cluster) => cluster.leader(),
+        }
+    }
+
+    /// SIGKILL.
+    pub(crate) fn kill(&mut self, at: usize) {
+        match &mut self.program {
+            Program::Berth(cluster) => cluster.kill(at),
+            Program::Etcd(cluster) => cluster.kill(at),
+        }
+    }
+
+    /// Starts those that were killed and waits until they serve.
+    pub(crate) fn restart(&mut self, killed: &[usize]) {
+        for at in killed {
+            match &mut self.program {
+                Program::Berth(cluster) => cluster.restart(*at),
+                Program::Etcd(cluster) => cluster.restart(*at),
+            }
+        }
+        killed.iter().for_each(|at| self.wait_healthy(*at));
+    }
+
+    fn wait_healthy(&self, at: usize) {
+        until("a healthy member", LONG, || {
+            let answer = ask(self.address(at), "GET", "/health", "").ok()?;
+            (answer.status == 200).then_some(())
+        });
+    }
+}

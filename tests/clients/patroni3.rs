@@ -1,0 +1,62 @@
+//! Patroni with `etcd3`, which speaks JSON below `/v3/`: the leader's key hangs on a lease, and the replica hears of its end by
+//! a watch.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
+
+use berth_harness::until;
+
+use crate::etcdctl3::{Etcdctl, older, wait_for};
+use crate::network::in_own_network;
+use crate::patroni::{LOOP, SLACK, TTL, expect_list, expect_return, pair, postgresql};
+use crate::programs::SHORT;
+use crate::server::Server;
+
+const LEADER: &str = "/service/demo/leader";
+
+#[test]
+fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
+    let (programs, etcdctl) = (postgresql(), older());
+    in_own_network(|| {
+        let server = Server::start();
+        let etcdctl = Etcdctl::new(&etcdctl, &server.url(), server.folder());
+        // The database's own user goes through this folder.
+        fs::set_permissions(server.folder(), fs::Permissions::from_mode(0o755)).unwrap();
+        let (mut first, mut second) = pair(&server, &programs, "etcd3");
+        until("both members' keys", SHORT, || {
+            let listed = etcdctl.ok("get /service/demo/members/ --prefix --keys-only");
+            (listed == "/service/demo/members/pg0\n\n/service/demo/members/pg1").then_some(())
+        });
+        assert_eq!(server.ask("GET", "/v2/keys/service", "").status, 404);
+
+        let lock = &etcdctl.json(&format!("get {LEADER}"))["kvs"][0];
+        let lease = format!("lease timetolive {:x}", lock["lease"].as_u64().unwrap());
+        let left = || etcdctl.json(&lease)["ttl"].as_u64().unwrap();
+        let mut before = left();
+        until(
+            "a renewal of the leader's lease",
+            Duration::from_secs(TTL),
+            || (std::mem::replace(&mut before, left()) < before).then_some(()),
+        );
+        let watch = etcdctl.start("watch", &format!("watch {LEADER} --rev {}", lock["mod_revision"]));
+        let (killed, left) = (Instant::now(), left());
+        first.process.kill();
+        let limit = Duration::from_secs(TTL + LOOP) + SLACK;
+        until("the end of the leader's key", limit, || {
+            watch.output().contains("DELETE").then_some(())
+        });
+        let took = killed.elapsed();
+        assert!(
+            took.as_secs() >= left,
+            "the key ended after {took:?} though it had {left} s left"
+        );
+        wait_for(
+            &watch,
+            &format!("PUT\n{LEADER}\npg0\nDELETE\n{LEADER}\n\nPUT\n{LEADER}\npg1\n"),
+        );
+
+        expect_return(&programs, &mut first, &mut second);
+        expect_list(&server, &first, &second);
+    });
+}
