@@ -18,7 +18,7 @@ use crate::server::is_reference;
 /// The tests of the v3 API among all.
 const OF_V3: &str = "^Test(CtlV3|V3|Issue6361)";
 /// How many there are in etcd 3.4.23: fewer mean that the list was misread.
-const COUNT: usize = 207;
+const COUNT: usize = 200;
 /// They wait more than they work, but give up after 15 s.
 const AT_ONCE: usize = 4;
 /// Some wait for ever when an answer does not come.

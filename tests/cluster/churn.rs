@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Lan, Response, Scratch, need_root, request_within, until};
+use berth_harness::{Cluster, Lan, Response, Scratch, need_root, request_within, rounds, until};
 use serde_json::Value;
 
 use crate::nemesis::{REST, pass, pick, strike, wished};
@@ -213,7 +213,7 @@ fn change(field: &mut Field<'_>, prng: &mut Prng) -> &'static str {
 #[test]
 fn members_come_and_go_among_other_faults() {
     need_root();
-    let time = Duration::from_secs(wished("BERTH_FAULT_SECONDS", 8));
+    let time = Duration::from_secs(wished("BERTH_FAULT_SECONDS", rounds(4, 8)));
     let seed = wished("BERTH_FAULT_SEED", 3);
     let _turn = turn();
     let scratch = Scratch::new();

@@ -4,13 +4,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Berth, Cluster, Scratch, need_root, until};
+use berth_harness::{Berth, Cluster, Scratch, need_root, rounds, until};
 
 use crate::recorder::{check, recorded};
 use crate::{QUICK, berth, turn};
 
 /// Kills of a leader, each followed by a start with another clock.
-const JUMPS: usize = 5;
+const JUMPS: usize = 3;
+const JUMPS_IN_FULL: usize = 5;
 /// The largest offset of a clock, in seconds: more than a month.
 const FARTHEST: u64 = 3_000_000;
 
@@ -47,7 +48,7 @@ fn clocks_that_jump_cut_no_lease_short() {
     cluster.wait_all();
     let clients = cluster.clients();
     let history = recorded(&clients, 4, |_| {
-        for jump in 0..JUMPS {
+        for jump in 0..rounds(JUMPS, JUMPS_IN_FULL) {
             let moment = Instant::now() + Duration::from_millis(800);
             until("a moment", Duration::from_secs(10), || {
                 (Instant::now() >= moment).then_some(())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Response, Scratch, Stream, request_within, until};
+use berth_harness::{Cluster, Response, Scratch, Stream, full, request_within, until};
 use serde_json::{Value, json};
 
 use crate::recorder::{LAST, PATIENCE, recorded, verdict};
@@ -82,6 +82,9 @@ const LIES: [(Lie, &[&str]); 13] = [
     (Lie::LeaseCut, &["expired early"]),
     (Lie::ClearedForNothing, &["cleared although", "told of"]),
 ];
+
+/// Those that are tried without `BERTH_TEST_FULL`: one about writes, one about reads, one about events.
+const USUAL: [Lie; 3] = [Lie::WriteLost, Lie::StaleRead, Lie::EventTwice];
 
 /// A request as a client sends it.
 struct Request {
@@ -387,7 +390,11 @@ fn look_for(lie: Lie, recorded_for: Duration) -> Result<String, String> {
 #[test]
 fn every_lie_of_a_gateway_is_found() {
     let _turn = turn();
-    for some in LIES.chunks(AT_ONCE) {
+    let lies: Vec<_> = LIES
+        .iter()
+        .filter(|(lie, _)| full() || USUAL.contains(lie))
+        .collect();
+    for some in lies.chunks(AT_ONCE) {
         std::thread::scope(|scope| {
             for (lie, words) in some {
                 scope.spawn(move || {

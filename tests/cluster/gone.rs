@@ -11,7 +11,7 @@ const PATIENT: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout",
 /// The longest time without a write after a kill: far below the time-out, far above what a busy machine takes.
 const LONGEST_GAP: Duration = Duration::from_secs(15);
 /// How often the leader is killed, and with `BERTH_TEST_FULL`.
-const KILLS: usize = 3;
+const KILLS: usize = 2;
 const KILLS_IN_FULL: usize = 20;
 /// A write that was on its way to the leader when that ended gets no answer; another member is asked then.
 const PATIENCE: Duration = Duration::from_millis(500);

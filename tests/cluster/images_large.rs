@@ -50,16 +50,17 @@ pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
             });
         }
     });
-    let wanted = saved(cluster, at) + IMAGES;
+    let (wanted, begun) = (saved(cluster, at) + IMAGES, Instant::now());
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
             scope.spawn(|| {
-                until("images", INSTALLED, || {
+                // Not by `until`, which would rest twice as long as it writes.
+                while saved(cluster, at) < wanted {
+                    assert!(begun.elapsed() < INSTALLED, "too few images were saved");
                     for _ in 0..100 {
                         put(cluster, at, "/v2/keys/large/0?prevIndex=1", "value=x");
                     }
-                    (saved(cluster, at) >= wanted).then_some(())
-                });
+                }
             });
         }
     });
@@ -103,7 +104,7 @@ pub(crate) fn look_on(
 
 #[test]
 fn a_large_image_is_installed_without_an_election_and_under_writes() {
-    let megabytes = wished("BERTH_IMAGE_MEGABYTES", rounds(12, 40));
+    let megabytes = wished("BERTH_IMAGE_MEGABYTES", rounds(6, 40));
     let bytes = usize::try_from(megabytes << 20).unwrap();
     let _turn = turn();
     let scratch = Scratch::new();

@@ -8,11 +8,11 @@ use crate::workload::under_load;
 use crate::{QUICK, berth, turn};
 
 /// How often the leader is killed, and with `BERTH_TEST_FULL`.
-const KILLS: usize = 4;
+const KILLS: usize = 2;
 const KILLS_IN_FULL: usize = 10;
 
 /// How often a write comes just after the leader is lost, and with `BERTH_TEST_FULL`.
-const LOST: usize = 3;
+const LOST: usize = 2;
 const LOST_IN_FULL: usize = 8;
 
 /// How often the leader is stopped and goes on, and with `BERTH_TEST_FULL`.

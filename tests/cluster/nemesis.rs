@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Lan, Scratch, need_root, until};
+use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
 use crate::recorder::{check, recorded};
 use crate::{QUICK, berth, turn};
@@ -137,12 +137,12 @@ pub(crate) fn wished(name: &str, default: u64) -> u64 {
 
 #[test]
 fn three_members_survive_any_order_of_faults() {
-    let time = wished("BERTH_FAULT_SECONDS", 12);
+    let time = wished("BERTH_FAULT_SECONDS", rounds(5, 12));
     survive(3, wished("BERTH_FAULT_SEED", 1), Duration::from_secs(time));
 }
 
 #[test]
 fn five_members_survive_any_order_of_faults() {
-    let time = wished("BERTH_FAULT_SECONDS", 10);
+    let time = wished("BERTH_FAULT_SECONDS", rounds(4, 10));
     survive(5, wished("BERTH_FAULT_SEED", 2), Duration::from_secs(time));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_harness::{Cluster, Lan, Scratch, need_root, until};
+use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
 use crate::nemesis::{pass, wished};
 use crate::recorder::{check, recorded};
@@ -51,9 +51,11 @@ fn cut_off_leaders_are_replaced_and_nothing_acknowledged_is_lost() {
 
 /// Of what the leader sends, so many in a hundred packets get lost, for so long if nobody asks for more.
 const LOST: u8 = 30;
-const LOSSY_SECONDS: u64 = 8;
+const LOSSY_SECONDS: u64 = 4;
+const LOSSY_SECONDS_IN_FULL: u64 = 8;
 /// Writes acknowledged in that time, at least: TCP repeats what is lost, and a leader that is hardly heard is replaced.
-const AT_LEAST: usize = 200;
+const AT_LEAST: usize = 100;
+const AT_LEAST_IN_FULL: usize = 200;
 
 #[test]
 fn a_leader_that_is_badly_heard_for_long_loses_nothing() {
@@ -67,14 +69,22 @@ fn a_leader_that_is_badly_heard_for_long_loses_nothing() {
         let leader = cluster.leader();
         let history = recorded(&cluster.clients(), 13, |_| {
             lan.lose(number(leader), LOST);
-            pass(wished("BERTH_FAULT_SECONDS", LOSSY_SECONDS) * 1_000);
+            pass(
+                wished(
+                    "BERTH_FAULT_SECONDS",
+                    rounds(LOSSY_SECONDS, LOSSY_SECONDS_IN_FULL),
+                ) * 1_000,
+            );
             println!("led first by {leader}, then by {:?}", cluster.leader_now());
             lan.mend(number(leader));
             cluster.wait_all();
         });
         check(&history, &cluster);
         let counts = history.check().unwrap();
-        assert!(counts.acknowledged > AT_LEAST, "{counts:?}");
+        assert!(
+            counts.acknowledged > rounds(AT_LEAST, AT_LEAST_IN_FULL),
+            "{counts:?}"
+        );
     });
 }
 

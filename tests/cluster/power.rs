@@ -4,14 +4,15 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Disk, Scratch, need_root, request, until};
+use berth_harness::{Cluster, Disk, Scratch, need_root, request, rounds, until};
 
 use crate::nemesis::pass;
 use crate::recorder::{MARK, check, recorded};
 use crate::{QUICK, berth, turn};
 
 /// Power cuts of the whole cluster at once, and of one member.
-const CUTS: usize = 5;
+const CUTS: usize = 2;
+const CUTS_IN_FULL: usize = 5;
 const DISK: u64 = 256;
 
 /// A disk for the data of each of three members.
@@ -35,7 +36,7 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
     let clients = cluster.clients();
     let mut prng = Prng::new(3, "power");
     let history = recorded(&clients, 3, |_| {
-        for cut in 0..CUTS {
+        for cut in 0..rounds(CUTS, CUTS_IN_FULL) {
             pass(300 + prng.below(900));
             let victims: Vec<usize> = match cut % 2 {
                 0 => vec![0, 1, 2],
@@ -58,7 +59,8 @@ const STALL: u64 = 900;
 const WORKS: u64 = 300;
 /// The longest stall: the disk of one member does not keep the others from writing.
 const LONG_STALL: u64 = 4_000;
-const STALLS: usize = 8;
+const STALLS: usize = 2;
+const STALLS_IN_FULL: usize = 8;
 
 #[test]
 fn disks_that_stand_still_now_and_then_lose_nothing_and_do_not_stop_the_others() {
@@ -71,7 +73,7 @@ fn disks_that_stand_still_now_and_then_lose_nothing_and_do_not_stop_the_others()
     cluster.wait_all();
     let mut prng = Prng::new(9, "stalls");
     let history = recorded(&cluster.clients(), 9, |_| {
-        for turn in 0..STALLS {
+        for turn in 0..rounds(STALLS, STALLS_IN_FULL) {
             let at = match turn % 2 {
                 0 => cluster.leader(),
                 _ => usize::try_from(prng.below(3)).unwrap(),
@@ -111,7 +113,7 @@ fn a_leader_whose_disk_is_full_makes_way_and_comes_back() {
     cluster.wait_all();
     let clients = cluster.clients();
     let history = recorded(&clients, 5, |_| {
-        for _ in 0..2 {
+        for _ in 0..rounds(1, 2) {
             let leader = cluster.leader();
             let filler = cluster.members()[leader].data.join("filler");
             fill(&filler);
@@ -128,7 +130,8 @@ fn a_leader_whose_disk_is_full_makes_way_and_comes_back() {
 }
 
 /// Seconds that the leader is looked at while all disks are full: it changed every second once.
-const RESTS: u64 = 6;
+const RESTS: u64 = 3;
+const RESTS_IN_FULL: u64 = 6;
 
 #[test]
 fn where_all_disks_are_full_the_leader_stays_and_reads_go_on() {
@@ -163,15 +166,19 @@ fn where_all_disks_are_full_the_leader_stays_and_reads_go_on() {
             .to_owned()
     };
     let (begun, first) = (Instant::now(), term());
-    until("some seconds", Duration::from_secs(RESTS + 30), || {
-        for at in 0..3 {
-            assert_eq!(ask(at, "GET", "/kept?quorum=true", "").status, 200);
-            assert_eq!(ask(at, "PUT", "/new", "value=1").status, 503);
-            let renewal = ask(at, "PUT", "/kept", "refresh=true&ttl=600&prevExist=true");
-            assert_eq!(renewal.status, 200, "{}", renewal.text());
-        }
-        (begun.elapsed() > Duration::from_secs(RESTS)).then_some(())
-    });
+    until(
+        "some seconds",
+        Duration::from_secs(rounds(RESTS, RESTS_IN_FULL) + 30),
+        || {
+            for at in 0..3 {
+                assert_eq!(ask(at, "GET", "/kept?quorum=true", "").status, 200);
+                assert_eq!(ask(at, "PUT", "/new", "value=1").status, 503);
+                let renewal = ask(at, "PUT", "/kept", "refresh=true&ttl=600&prevExist=true");
+                assert_eq!(renewal.status, 200, "{}", renewal.text());
+            }
+            (begun.elapsed() > Duration::from_secs(rounds(RESTS, RESTS_IN_FULL))).then_some(())
+        },
+    );
     assert_eq!(term(), first, "another one leads");
     // Room at one member that does not lead is enough: it is asked to.
     let leader = cluster.leader();

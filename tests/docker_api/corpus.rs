@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_harness::{SavedImage, SavedImages, own_network, run, tools_rootfs};
+use berth_harness::{SavedImage, SavedImages, full, own_network, run, tools_rootfs};
 use serde_json::{Value, json};
 
 use crate::Bench;
@@ -25,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Builds at the same time.
 const AT_ONCE: usize = 4;
+
+/// Without `BERTH_TEST_FULL` one of so many cases is built.
+const USUAL_STEP: usize = 3;
 
 /// Files with cases.
 const FILES: [&str; 16] = [
@@ -348,6 +351,9 @@ fn dockerfiles_of_all_kinds() {
     if let Ok(only) = std::env::var("CASE") {
         cases.retain(|case| case.title.contains(&only));
         files = BTreeMap::from([("one", cases.clone())]);
+    } else if !full() && std::env::var_os("RECORD").is_none() {
+        cases = cases.into_iter().step_by(USUAL_STEP).collect();
+        files = BTreeMap::from([("some", cases.clone())]);
     }
     let answers = build_all(&bench, &server, &cases);
     let builder = match (bench.engine.is_reference(), by_buildkit()) {

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::{Bench, skipped};
 
 /// How often the engine is killed when `BERTH_KILL_ROUNDS` does not say it, and with `BERTH_TEST_FULL`.
-const ROUNDS: u64 = 12;
+const ROUNDS: u64 = 5;
 const ROUNDS_IN_FULL: u64 = 200;
 
 /// Longest wait for a state.
@@ -339,7 +339,7 @@ fn a_start_that_nobody_waits_for_any_more_is_taken_back_or_there() {
     let mut bench = Bench::new();
     let api = Api::of(&bench);
     // A command that is not there: the start fails in its last step, when the engine may be gone.
-    for round in 0..10_u64 {
+    for round in (0..10_u64).step_by(berth_harness::rounds(3, 1)) {
         let name = format!("none{round}");
         let wish = r#"{"Image":"app","Cmd":["not-there"]}"#;
         api.must("POST", &format!("/containers/create?name={name}"), wish, 201);

@@ -19,7 +19,7 @@ use crate::stress::{Host, becomes};
 use crate::{Bench, skipped};
 
 /// Kills at each step of a start, and with `BERTH_TEST_FULL`: more than 200 altogether then.
-const ROUNDS: usize = 2;
+const ROUNDS: usize = 1;
 const ROUNDS_IN_FULL: usize = 19;
 
 /// Further tries for a step that was over each time before the kill came: one may take less time than a look does.

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
-use berth_harness::{Berth, Engine, Finished, Process, Scratch, need_root, run, until};
+use berth_harness::{Berth, Engine, Finished, Process, Scratch, need_root, rounds, run, until};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -17,7 +17,8 @@ use crate::reference::Daemon;
 use crate::{Bench, berth, skipped};
 
 /// Races between the news of an end and a request.
-const ROUNDS: u32 = 10;
+const ROUNDS: u32 = 3;
+const ROUNDS_IN_FULL: u32 = 10;
 
 /// Tries to get one number: anybody else's new process may take it first.
 const TRIES: u32 = 200;
@@ -317,7 +318,7 @@ fn nobody_gets_a_strangers_file_while_the_news_of_an_end_is_on_its_way() {
         let command = format!("unshare -m chroot {} sleep 4321", root.display());
         let engine = Pid::from_raw(bench.engine.id().cast_signed());
         begin(&bench, "box");
-        for round in 0..ROUNDS {
+        for round in 0..rounds(ROUNDS, ROUNDS_IN_FULL) {
             if round > 0 {
                 bench.docker.ok(&["start", "box"]);
             }

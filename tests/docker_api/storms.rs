@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_harness::{request_unix_within, until};
+use berth_harness::{request_unix_within, rounds, until};
 use serde_json::Value;
 
 use crate::Bench;
@@ -18,7 +18,8 @@ use crate::stress::Host;
 const CLIENTS: u64 = 8;
 
 /// Operations of all of them when `BERTH_STORM_OPERATIONS` does not say it.
-const OPERATIONS: u64 = 200;
+const OPERATIONS: u64 = 64;
+const OPERATIONS_IN_FULL: u64 = 200;
 
 /// Longest wait for one answer, on a machine that is busy: no operation takes more than a few runs.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -37,7 +38,7 @@ const ASKED: [(&str, &[u16]); 8] = [
 
 fn operations() -> u64 {
     let text = std::env::var("BERTH_STORM_OPERATIONS");
-    text.map_or(OPERATIONS, |text| {
+    text.map_or(rounds(OPERATIONS, OPERATIONS_IN_FULL), |text| {
         text.parse().expect("BERTH_STORM_OPERATIONS is a number")
     })
 }

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{request, run, until};
+use berth_harness::{request, rounds, run, until};
 
 use crate::Bench;
 use crate::kills::Api;
 
 /// Containers at once when `BERTH_STRESS_CONTAINERS` does not say it.
-const CONTAINERS: usize = 200;
+const CONTAINERS: usize = 40;
+const CONTAINERS_IN_FULL: usize = 200;
 
 /// Longest wait for a state, of all of them.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -23,12 +24,14 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Characters of an interface's name.
 const INTERFACE_NAME: usize = 15;
 
-/// Files in the layer that has many.
-const FILES: usize = 10_000;
+/// Files in the layer that has many, a hundred in each folder.
+fn files() -> usize {
+    rounds(1_000, 10_000)
+}
 
 fn count() -> usize {
     let text = std::env::var("BERTH_STRESS_CONTAINERS");
-    text.map_or(CONTAINERS, |text| {
+    text.map_or(rounds(CONTAINERS, CONTAINERS_IN_FULL), |text| {
         text.parse().expect("BERTH_STRESS_CONTAINERS is a number")
     })
 }
@@ -440,7 +443,7 @@ fn who_ignores_the_wish_to_stop_is_killed() {
 }
 
 #[test]
-fn a_layer_of_ten_thousand_files_is_whole() {
+fn a_layer_of_many_files_is_whole() {
     let bench = Bench::new();
     let docker = &bench.docker;
     let imported = run(
@@ -448,9 +451,11 @@ fn a_layer_of_ten_thousand_files_is_whole() {
         PATIENCE,
     );
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
-    let script = "ls /crowd/* | grep -c '^f'; cat /crowd/99/f99; echo new > /crowd/5/f5; cat /crowd/5/f5";
-    let seen = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", script]);
-    assert_eq!(seen, format!("{FILES}\nfile 9999\nnew"));
+    let (count, last) = (files(), files() / 100 - 1);
+    let script =
+        format!("ls /crowd/* | grep -c '^f'; cat /crowd/{last}/f99; echo new > /crowd/5/f5; cat /crowd/5/f5");
+    let seen = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", &script]);
+    assert_eq!(seen, format!("{count}\nfile {}\nnew", count - 1));
     // The next container has the image's own files.
     assert_eq!(
         docker.ok(&["run", "--rm", "crowd", "cat", "/crowd/5/f5"]),
@@ -471,7 +476,7 @@ fn a_layer_of_ten_thousand_files_is_whole() {
         .ok()
         .lines()
         .filter(|name| name.contains("crowd/") && !name.ends_with('/'));
-    assert_eq!(files.count(), FILES);
+    assert_eq!(files.count(), count);
     docker.ok(&["rm", "one"]);
     docker.ok(&["rmi", "crowd"]);
     bench.finish();
@@ -488,7 +493,7 @@ fn crowd(bench: &Bench) -> std::fs::File {
         assert_eq!(done.code, 0, "tar: {}", done.stderr);
     };
     tar("-xf", &bench.scratch.join("rootfs.tar"), &[]);
-    for number in 0..FILES {
+    for number in 0..files() {
         let folder = root.join("crowd").join((number / 100).to_string());
         if number % 100 == 0 {
             std::fs::create_dir_all(&folder).unwrap();

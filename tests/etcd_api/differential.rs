@@ -1,6 +1,6 @@
 //! Rows of random requests, the same to etcd and to Berth: every answer must be the same but for times.
 
-use berth_harness::Response;
+use berth_harness::{Response, rounds};
 
 use crate::wire::Wire;
 use crate::{Member, reference_alone, tell};
@@ -154,7 +154,7 @@ fn random_requests_have_the_same_answers() {
     if reference_alone() {
         return;
     }
-    for seed in [0x9E37_79B9, 0x1234_5678_9ABC] {
+    for seed in [0x9E37_79B9, 0x1234_5678_9ABC].into_iter().take(rounds(1, 2)) {
         let (one, other) = (Member::etcd(), Member::berth());
         let (mut etcd, mut berth) = (Wire::open(&one), Wire::open(&other));
         let events = run(seed, &mut etcd, &mut berth);

@@ -9,7 +9,7 @@ use berth_harness::{Scratch, Store, request, rounds, until};
 use crate::berth;
 
 /// How often the store is killed, and with `BERTH_TEST_FULL`.
-const ROUNDS: u64 = 40;
+const ROUNDS: u64 = 20;
 const ROUNDS_IN_FULL: u64 = 200;
 /// Writers that keep it busy.
 const WRITERS: u64 = 4;

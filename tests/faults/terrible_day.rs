@@ -134,7 +134,7 @@ fn a_terrible_day_on_one_host_heals_by_itself() {
 fn what_was_answered_is_there_after_a_power_cut() {
     let mut host = OneHost::start(seed());
     host.serve();
-    for _ in 0..rounds(3, 30) {
+    for _ in 0..rounds(1, 30) {
         for _ in 0..4 {
             host.do_something();
         }

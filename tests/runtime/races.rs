@@ -5,12 +5,23 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use berth_harness::until;
+use berth_harness::{rounds, until};
 
 use crate::{Bench, PATIENCE, skipped};
 
 /// How long a race is run for, each way: some dozens of tries on a slow machine.
-const RACE: Duration = Duration::from_secs(6);
+const RACE: Duration = Duration::from_secs(2);
+const RACE_IN_FULL: Duration = Duration::from_secs(6);
+
+/// Whether a race goes on: a short one ends early only when it has had enough tries.
+fn goes_on(begun: Instant, has_enough: bool) -> bool {
+    let time = if has_enough {
+        rounds(RACE, RACE_IN_FULL)
+    } else {
+        RACE_IN_FULL
+    };
+    begun.elapsed() < time
+}
 
 /// What a process has on its way into a container: streams, the report to the keeper, and the container's own root.
 const IN_SIGHT: [&str; 8] = [
@@ -49,8 +60,8 @@ fn copies_out_never_read_the_host() {
     fs::write(outside.join("secret"), "secret of the host").unwrap();
     swapping(&bench, &outside.to_string_lossy());
     let (mut tries, mut copied) = (0, 0);
-    let end = Instant::now() + RACE;
-    while Instant::now() < end {
+    let begun = Instant::now();
+    while goes_on(begun, tries >= 4 && copied >= 1) {
         for flags in [&["cp"][..], &["cp", "-L"]] {
             let copy = bench.scratch.join("copy");
             let place = copy.to_string_lossy();
@@ -79,8 +90,8 @@ fn copies_in_never_write_to_the_host() {
     let gift = bench.scratch.join("gift");
     fs::write(&gift, "gift").unwrap();
     let mut tries = 0;
-    let end = Instant::now() + RACE;
-    while Instant::now() < end {
+    let begun = Instant::now();
+    while goes_on(begun, tries >= 4) {
         bench
             .docker
             .run(&["cp", &gift.to_string_lossy(), "box:/real/gift"]);
@@ -124,8 +135,8 @@ fn mounts_never_land_on_the_host() {
         fs::symlink_metadata(shared.join("link")).is_ok().then_some(())
     });
     let mut started = 0;
-    let end = Instant::now() + RACE;
-    while Instant::now() < end {
+    let begun = Instant::now();
+    while goes_on(begun, started > 0) {
         let finished = bench.docker.run(&[
             "run",
             "--rm",
@@ -168,7 +179,7 @@ fn processes_on_their_way_in_show_nothing() {
             ],
         ];
         bench.docker.ok(&line.concat());
-        for _ in 0..15 {
+        for _ in 0..rounds(5, 15) {
             for exec in [&["exec"][..], &["exec", "-u", "0", "-w", "/tmp"]] {
                 let line = [exec, &["box", "true"]].concat();
                 assert_eq!(bench.docker.run(&line).code, 0);
@@ -216,7 +227,7 @@ fn traced(bench: &Bench, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
         &["exec", "-u", "app"],
         &["exec", "-t", "-w", "/tmp"],
     ];
-    for way in ways.into_iter().cycle().take(30) {
+    for way in ways.into_iter().cycle().take(rounds(12, 30)) {
         let line = [way, &["box", "true"]].concat();
         assert_eq!(bench.docker.run(&line).code, 0, "{line:?}");
         bench.docker.ok(&["exec", "-e", &secret, "other", "true"]);
@@ -232,7 +243,7 @@ fn traced(bench: &Bench, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
         "-w",
         "/mark",
     ];
-    for _ in 0..8 {
+    for _ in 0..rounds(3, 8) {
         let score = bench
             .docker
             .ok(&[&line[..], sharing, &["app", "cat", "/proc/self/oom_score_adj"]].concat());
@@ -297,7 +308,7 @@ fn who_may_trace_gets_nothing_by_it() {
         caught.iter().all(|(number, _)| *number > 0),
         "nothing was ever taken hold of"
     );
-    println!("{caught:?} of 38 processes were taken hold of");
+    println!("{caught:?} processes were taken hold of");
     bench.docker.ok(&["rm", "-f", "other"]);
     bench.finish();
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_harness::{Hosts, need_root, until};
+use berth_harness::{Hosts, full, need_root, rounds, until};
 
 use crate::{PATIENCE, berth, expect_key, keys, put, took};
 
@@ -25,7 +25,10 @@ fn containers_are_reached_from_every_host() {
     assert!(time < Duration::from_secs(6), "two hosts took {time:?} to join");
     assert_eq!((0..3).map(begun).collect::<Vec<_>>(), before, "containers go on");
     for at in 0..3 {
-        for docker in hosts.cluster(at) {
+        // The hosts' clients take turns, unless the run is full.
+        let clients = hosts.cluster(at);
+        let own = usize::from(at) % clients.len();
+        for docker in rounds(&clients[own..=own], &clients[..]) {
             until("all containers", PATIENCE, || {
                 let names = docker.ok(&["ps", "--format", "{{.Names}} {{.Ports}}"]);
                 (names.lines().count() == 3 && names.contains("192.0.2.2:8080->80/tcp")).then_some(())
@@ -37,7 +40,10 @@ fn containers_are_reached_from_every_host() {
                 assert_eq!(docker.run(&["exec", &name, "sh", "-c", "exit 7"]).code, 7);
                 let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", &name]);
                 assert_eq!(host, format!("host{other}"));
-                assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
+                // It takes seconds.
+                if full() || other == (at + 1) % 3 {
+                    assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
+                }
                 assert!(docker.ok(&["top", &name]).contains("sleep"));
             }
             let file = hosts.path(at, "copied");

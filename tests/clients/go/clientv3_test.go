@@ -32,9 +32,9 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func same[T comparable](t *testing.T, got, wanted T) {
+func same[T any](t *testing.T, got, wanted T) {
 	t.Helper()
-	if got != wanted {
+	if any(got) != any(wanted) {
 		t.Fatalf("got %v, wanted %v", got, wanted)
 	}
 }
@@ -141,7 +141,9 @@ func TestMutexAndTheLockServiceShareOneQueue(t *testing.T) {
 	check(mutex.Lock(ctx))
 	service, lease := v3lockpb.NewLockClient(client.ActiveConnection()), session(t, 60).Lease()
 	held := make(chan *v3lockpb.LockResponse, 1)
-	go func() { held <- must(service.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("/queue"), Lease: int64(lease)})) }()
+	go func() {
+		held <- must(service.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("/queue"), Lease: int64(lease)}))
+	}()
 	waitForKeys(client, "/queue/", 2)
 	same(t, len(held), 0)
 	check(mutex.Unlock(ctx))

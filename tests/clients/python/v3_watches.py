@@ -32,7 +32,7 @@ assert heard["a"].empty()
 assert client.watch_once("/a/1", timeout=30, start_revision=first).value == b"x"
 client.compact(first + 1)
 try:
-    client.watch_once("/a/1", timeout=30, start_revision=first)
+    next(client.watch("/a/1", start_revision=first)[0])
 except etcd3.exceptions.RevisionCompactedError as error:
     assert error.compacted_revision == first + 1
 else:

@@ -306,8 +306,14 @@ fn all(store: &Store, key: &Key) -> Vec<NodeView> {
     nodes
 }
 
+/// How many rows of steps the model is compared on: four times as many with `BERTH_TEST_FULL=1`.
+fn cases() -> u32 {
+    let is_full = std::env::var_os("BERTH_TEST_FULL").is_some_and(|value| value == "1");
+    if is_full { 8_000 } else { 2_000 }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 8_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_store_does_what_the_model_does(steps in prop::collection::vec(steps(), 1..80)) {
