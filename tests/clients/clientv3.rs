@@ -26,7 +26,7 @@ fn command(suite: &Path, members: &Members, name: &str) -> Command {
 
 fn suite() -> PathBuf {
     need(ETCD_SOURCES, "golang-etcd-server-dev");
-    go_tests("clientv3", &source("go"))
+    go_tests("clientv3", &source("go"), &[])
 }
 
 #[test]

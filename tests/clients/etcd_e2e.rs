@@ -1,11 +1,11 @@
-//! etcd's own end-to-end tests of etcdctl 3 and of `/v3`, unchanged, with Berth in the place of `etcd`.
+//! etcd's own end-to-end tests of etcdctl 3 and of `/v3`, unchanged but for the version number, with Berth in the place of `etcd`.
 //!
 //! All pass but those of `etcd-e2e/exceptions.txt`, and those fail. `CASE=REGEX` plays some only.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use berth_harness::{Finished, Scratch, run};
 
 use crate::network::in_own_network;
 use crate::programs::{ETCD_SOURCES, SHORT, clean, go_tests, is_full_run, need, source};
-use crate::server::is_reference;
+use crate::server::{Server, is_reference};
 
 /// The tests of the v3 API among all.
 const OF_V3: &str = "^Test(CtlV3|V3|Issue6361)";
@@ -25,6 +25,29 @@ const AT_ONCE: usize = 4;
 const LONGEST: Duration = Duration::from_secs(90);
 /// A reason with these words counts for etcd itself as well.
 const ON_ETCD_TOO: &str = "Fails on etcd too";
+
+/// The one test that asks for the version of etcdctl; others ask for that of the server.
+const OF_ETCDCTL: &str = "TestCtlV3Version";
+
+/// The tests, linked with the version that they are to expect.
+struct Suites {
+    of_etcdctl: PathBuf,
+    of_server: PathBuf,
+}
+
+impl Suites {
+    fn build() -> Self {
+        let mut told = serde_json::Value::Null;
+        in_own_network(|| told = Server::start().ask("GET", "/version", "").json());
+        let version = told["etcdserver"].as_str().unwrap();
+        let flag = format!("-ldflags=-X=go.etcd.io/etcd/version.Version={version}");
+        let package = Path::new(ETCD_SOURCES).join("tests/e2e");
+        Self {
+            of_etcdctl: go_tests("etcd-e2e", &package, &[]),
+            of_server: go_tests(&format!("etcd-e2e-{version}"), &package, &[&flag]),
+        }
+    }
+}
 
 /// The tests that fail on the server under test.
 fn exceptions() -> BTreeSet<String> {
@@ -38,7 +61,7 @@ fn exceptions() -> BTreeSet<String> {
 }
 
 /// Plays one test. Its ports are fixed, so it gets a network of its own; what it leaves running ends with its process namespace.
-fn play(suite: &Path, name: &str) -> Finished {
+fn play(suites: &Suites, name: &str) -> Finished {
     let scratch = Scratch::new();
     let (programs, place) = (scratch.join("bin"), scratch.join("tests/e2e"));
     for folder in [&programs, &place] {
@@ -60,7 +83,11 @@ fn play(suite: &Path, name: &str) -> Finished {
     let mut command = clean("/usr/bin/unshare", &place);
     command
         .args(["--pid", "--fork", "--kill-child=KILL", "--mount-proc"])
-        .arg(suite)
+        .arg(if name == OF_ETCDCTL {
+            &suites.of_etcdctl
+        } else {
+            &suites.of_server
+        })
         .arg("-bin-dir")
         .arg(&programs)
         .args(["-test.v", "-test.run", &format!("^{name}$")])
@@ -79,14 +106,14 @@ fn has_passed(name: &str, finished: &Finished) -> bool {
 }
 
 /// Plays all, several at a time; those that failed.
-fn failing<'a>(suite: &Path, names: &[&'a str]) -> BTreeSet<&'a str> {
+fn failing<'a>(suites: &Suites, names: &[&'a str]) -> BTreeSet<&'a str> {
     let (waiting, failed) = (Mutex::new(names.iter()), Mutex::new(BTreeSet::new()));
     let next = || waiting.lock().unwrap().next();
     std::thread::scope(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
                 while let Some(name) = next() {
-                    if !has_passed(name, &play(suite, name)) {
+                    if !has_passed(name, &play(suites, name)) {
                         println!("{name} failed");
                         failed.lock().unwrap().insert(*name);
                     }
@@ -105,19 +132,22 @@ fn etcds_own_end_to_end_tests_pass() {
     need("/usr/bin/etcdctl", "etcd-client");
     need("/usr/bin/curl", "curl");
     need(ETCD_SOURCES, "golang-etcd-server-dev");
-    let suite = go_tests("etcd-e2e", &Path::new(ETCD_SOURCES).join("tests/e2e"));
+    let suites = Suites::build();
     let wished = std::env::var("CASE").ok();
     let pattern = wished.as_deref().unwrap_or(OF_V3);
-    let listed = run(clean(&suite, Path::new("/")).args(["-test.list", pattern]), SHORT);
+    let listed = run(
+        clean(&suites.of_server, Path::new("/")).args(["-test.list", pattern]),
+        SHORT,
+    );
     let names: Vec<&str> = listed.ok().lines().collect();
     assert!(names.len() >= wished.map_or(COUNT, |_| 1), "{names:?}");
 
     let exceptions = exceptions();
-    let mut failed = failing(&suite, &names);
+    let mut failed = failing(&suites, &names);
     // Their time limits are made for idle machines: who failed beside others gets one try alone.
     failed.retain(|name| {
         exceptions.contains(*name) || {
-            let again = play(&suite, name);
+            let again = play(&suites, name);
             let passed = has_passed(name, &again);
             if passed {
                 println!("{name} passed alone");

@@ -15,7 +15,7 @@ const SUITES_PORT: u16 = 4001;
 #[test]
 fn libkv_passes_its_own_suite() {
     need(SUITE, "golang-github-docker-libkv-dev");
-    let suite = go_tests("libkv", Path::new(SUITE).parent().unwrap());
+    let suite = go_tests("libkv", Path::new(SUITE).parent().unwrap(), &[]);
     in_own_network(|| {
         let server = Server::start_on(SUITES_PORT);
         let mut suite = clean(&suite, server.folder());

@@ -86,12 +86,13 @@ fn install_within(what: &str, limit: Duration, command: &mut Command) -> Finishe
 }
 
 /// Builds the Go tests of `package` into one program, from Debian's sources, without network or C compiler.
-pub(crate) fn go_tests(name: &str, package: &Path) -> PathBuf {
+pub(crate) fn go_tests(name: &str, package: &Path, flags: &[&str]) -> PathBuf {
     need(GO, "golang-go");
     let suite = kept(name).join("suite");
     let mut go = Command::new(GO);
     go.args(["test", "-c", "-o"])
         .arg(&suite)
+        .args(flags)
         .current_dir(package)
         .env("GO111MODULE", "off")
         .env("CGO_ENABLED", "0")
