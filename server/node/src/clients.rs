@@ -7,6 +7,7 @@
 //!                     └───────► live                        answers that stay open
 //! ```
 
+mod authority;
 mod connection;
 mod direct;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Connections that speak HTTP/2. They carry gRPC and nothing else.
 
+use crate::clients::authority::WithoutAuthority;
 use crate::clients::listener::Phase;
 use crate::http::pace::{HEAD_MS, Paced};
 use crate::http::socket::Socket;
@@ -58,6 +59,7 @@ pub(crate) async fn serve<S: Socket>(io: Paced<S>, app: &Arc<App>, phase: &mut w
             Ok(grpc::answer(app, certified, request).await)
         }
     });
+    let socket = WithoutAuthority::new(Replayed::new(io.ahead.freeze(), io.socket));
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(SILENCE)
@@ -67,7 +69,7 @@ pub(crate) async fn serve<S: Socket>(io: Paced<S>, app: &Arc<App>, phase: &mut w
         .max_header_list_size(MAX_HEAD_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .auto_date_header(false)
-        .serve_connection(TokioIo::new(Replayed::new(io.ahead.freeze(), io.socket)), service);
+        .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection);
     let mut seen = Phase::Open;
     while seen < Phase::Cut {
