@@ -49,6 +49,7 @@ const OF_BACKEND: Kind = Kind::Idle(BACKEND);
 const OF_BACKEND_BOOL: Kind = Kind::IdleBool(BACKEND);
 const BACKEND: &str = "it tunes etcd's database, and a member keeps the keys of v3 in memory";
 const CALLS: &str = "a connection may have 10,000 calls, and is never cut for its pings";
+const NO_OWN_CLIENT: &str = "a member answers JSON itself, and is no client of its own gRPC";
 const TOKENS: &str = "a token is good until the password changes";
 
 const PORTS: &str = "a port is free again as soon as its process has ended";
@@ -312,8 +313,8 @@ const ONLY_ETCD: &[(&str, Kind, &str)] = &[
     ("raft-read-timeout", Kind::Idle(MEMBERS), ""),
     ("raft-write-timeout", Kind::Idle(MEMBERS), ""),
     ("v2-deprecation", Kind::Idle("the v2 API stays"), ""),
-    ("client-cert-file", OF_BACKEND, ""),
-    ("client-key-file", OF_BACKEND, ""),
+    ("client-cert-file", Kind::Idle(NO_OWN_CLIENT), ""),
+    ("client-key-file", Kind::Idle(NO_OWN_CLIENT), ""),
     ("peer-client-cert-file", Kind::Never(ONE_CERTIFICATE), ""),
     ("peer-client-key-file", Kind::Never(ONE_CERTIFICATE), ""),
     (

@@ -83,7 +83,8 @@ fn server(app: &App, page: &mut Page) {
         "etcd_cluster_version",
         cluster,
         "cluster_version",
-        COMPATIBLE_CLUSTER,
+        // etcd leaves the third number out here.
+        COMPATIBLE_CLUSTER.trim_end_matches(".0"),
     );
     info("etcd_server_id", "The member's id.", "server_id", &app.member_id);
 }

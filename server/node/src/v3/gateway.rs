@@ -76,7 +76,7 @@ pub(crate) async fn answer(
         }
         Err(failure) => {
             let text = Value::from(&*failure.text);
-            let document = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, failure.code);
+            let document = format!(r#"{{"error":{text},"message":{text},"code":{}}}"#, failure.code);
             with_json(failure.http_status(), Body::Full(document.into()))
         }
     }

@@ -40,6 +40,7 @@ fn metrics_have_the_names_that_dashboards_know() {
         ("etcd_server_proposals_applied_total", 5.0, 20.0),
         ("etcd_server_proposals_pending", 0.0, 0.0),
         ("etcd_server_proposals_failed_total", 0.0, 0.0),
+        ("etcd_cluster_version{cluster_version=\"3.5\"}", 1.0, 1.0),
         ("etcd_server_version{server_version=\"3.5.13\"}", 1.0, 1.0),
         ("etcd_disk_wal_fsync_duration_seconds_count", 2.0, 100.0),
         (
