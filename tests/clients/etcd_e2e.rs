@@ -94,8 +94,7 @@ fn play(suites: &Suites, name: &str) -> Finished {
         .arg(format!("-test.timeout={}s", LONGEST.as_secs()))
         .env("EXPECT_DEBUG", "1")
         .env("TMPDIR", scratch.path())
-        .env("BERTH", env!("CARGO_BIN_EXE_berth"))
-        .env("CERTIFICATES", scratch.join("integration/fixtures"));
+        .env("BERTH", env!("CARGO_BIN_EXE_berth"));
     let mut finished = None;
     in_own_network(|| finished = Some(run(&mut command, LONGEST + SHORT)));
     finished.unwrap()

@@ -16,11 +16,11 @@ const LONGEST: Duration = Duration::from_secs(240);
 fn verdicts(etcdctl: &Etcdctl, line: &str) -> String {
     let finished = run(&mut etcdctl.command(line), LONGEST);
     let said = finished.stdout + &finished.stderr;
-    let lines = said.split(['\r', '\n']).filter(|line| !line.contains('%'));
-    lines
-        .filter(|line| !line.trim().is_empty())
-        .collect::<Vec<_>>()
-        .join("; ")
+    // A progress bar may stand in front of one.
+    let verdicts = said
+        .lines()
+        .filter_map(|line| line.get(line.find("FAIL").or(line.find("PASS"))?..));
+    verdicts.collect::<Vec<_>>().join("; ")
 }
 
 #[test]

@@ -21,12 +21,15 @@ apt() {
 }
 apt update
 cd "$state/archives"
-apt download kubernetes-client
+apt download kubernetes-client golang-github-modern-go-reflect2-dev
 apt source --download-only kubernetes
 dpkg-deb --fsys-tarfile kubernetes-client_*.deb | tar -x -C "$folder" --strip-components=3 ./usr/bin/kubectl
 tar -xf kubernetes_*.orig.tar.* -C "$state/go/src/k8s.io/kubernetes" --strip-components=1
 
 cd "$state/go/src/k8s.io/kubernetes"
+# The copy of this library in the source calls into Go's runtime as it was before 1.18, and crashes now and then.
+rm -r vendor/github.com/modern-go/reflect2
+dpkg-deb --fsys-tarfile "$state"/archives/golang-*.deb | tar -x -C vendor --strip-components=5 ./usr/share/gocode/src
 export GO111MODULE=off CGO_ENABLED=0 GOFLAGS='' GOPATH="$state/go" GOCACHE="$state/cache"
 # Without inlining and debugging information the compiler is done much sooner.
 build() {
