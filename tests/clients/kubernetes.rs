@@ -127,12 +127,12 @@ fn ask(method: &str, target: &str, body: &Value) -> Option<Response> {
     } else {
         body.to_string()
     };
-    let json = [("Content-Type", "application/json")];
+    let headers = [("Host", "localhost"), ("Content-Type", "application/json")];
     request_within(
         SocketAddr::from(PROXY),
         method,
         target,
-        &json,
+        &headers,
         body.as_bytes(),
         LONG,
     )
