@@ -97,8 +97,10 @@ impl Call {
     pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), Failure> {
         let handle = &self.app.handle;
         handle.admit()?;
-        if self.shared().published.load().status.leader == 0 && self.needs_leader() {
-            return Err(Error::NoLeader.into());
+        // Not during an election: the watches of a leader that has died come here just then, and Go's client gives them up
+        // when it hears this. Kubernetes would list everything anew.
+        if self.needs_leader() {
+            self.check_led()?;
         }
         for _ in 0..MEETING_LOOKS {
             let proved = self.shared().published.load().level;
