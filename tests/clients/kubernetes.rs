@@ -105,10 +105,6 @@ impl Kubernetes {
         said
     }
 
-    fn start(&self, name: &str, line: &str) -> Process {
-        Process::start(&mut self.kubectl(line), &self.folder.join(name))
-    }
-
     /// Name, version and data of every config map, read in pages.
     fn maps(&self) -> Vec<String> {
         let columns = "custom-columns=N:.metadata.name,V:.metadata.resourceVersion,D:.data.value";
@@ -171,7 +167,7 @@ fn use_kubectl(kubernetes: &Kubernetes) {
     kubernetes.run("get service web").refused("not found");
 }
 
-/// What the writers were told.
+/// What the writers and the watch were told.
 #[derive(Default)]
 struct Ledger {
     stop: AtomicBool,
@@ -179,6 +175,8 @@ struct Ledger {
     /// Steps of the counter that were acknowledged, and those whose fate is unknown.
     steps: AtomicU64,
     unknown: AtomicU64,
+    /// The version up to which the watch has come, and the values that it has told of.
+    heard: Mutex<(String, Vec<String>)>,
 }
 
 /// Ends the writers also when the test panics.
@@ -214,6 +212,20 @@ impl Ledger {
         }
     }
 
+    /// Watches for a second. An apiserver whose own watch of the members broke has forgotten the past, and sends an error.
+    fn listen(&self) {
+        let mut heard = self.heard.lock().unwrap();
+        let target = format!("{MAPS}?watch=1&timeoutSeconds=1&resourceVersion={}", heard.0);
+        let text = ask("GET", &target, &Value::Null).map(|answer| answer.text());
+        for line in text.unwrap_or_default().lines() {
+            let event: Value = serde_json::from_str(line).unwrap();
+            assert!(event["type"] == "ADDED" || event["type"] == "MODIFIED", "{event}");
+            let map = &event["object"];
+            heard.0 = map["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
+            heard.1.push(map["data"]["value"].as_str().unwrap().to_owned());
+        }
+    }
+
     fn wait_for_more(&self) {
         let count = || self.made.lock().unwrap().len();
         let wanted = count() + BETWEEN;
@@ -221,11 +233,17 @@ impl Ledger {
     }
 }
 
-fn write_and_kill(members: &mut Members) -> Ledger {
+fn write_and_kill(members: &mut Members, since: &str) -> Ledger {
     let ledger = Ledger::default();
+    ledger.heard.lock().unwrap().0.push_str(since);
     std::thread::scope(|scope| {
         let ledger = &ledger;
         let _ending = Ending(ledger);
+        scope.spawn(move || {
+            while !ledger.stop.load(Relaxed) {
+                ledger.listen();
+            }
+        });
         for writer in 0..WRITERS {
             scope.spawn(move || ledger.write(writer));
         }
@@ -241,7 +259,7 @@ fn write_and_kill(members: &mut Members) -> Ledger {
 }
 
 /// All that was acknowledged is there, and the watch has told of every version of every object, once and in order.
-fn expect_all(ledger: &Ledger, maps: &[String], watch: &Process) {
+fn expect_all(ledger: &Ledger, maps: &[String]) {
     let rows: Vec<Vec<&str>> = maps.iter().map(|line| line.split(' ').collect()).collect();
     let row = |name: &str| rows.iter().find(|row| row[0] == name);
     let made = ledger.made.lock().unwrap();
@@ -262,17 +280,19 @@ fn expect_all(ledger: &Ledger, maps: &[String], watch: &Process) {
         .filter(|row| row[0] != "counter")
         .map(|row| row[2].to_owned())
         .collect();
-    let counted: Vec<String> = (0..=counter).map(|value| value.to_string()).collect();
+    let counted: Vec<String> = (1..=counter).map(|value| value.to_string()).collect();
     let events = wanted.len() + counted.len();
     let told = until("the last event of the watch", LONG, || {
-        Some(watch.output()).filter(|told| told.lines().count() >= events)
+        ledger.listen();
+        Some(ledger.heard.lock().unwrap().1.clone()).filter(|told| told.len() >= events)
     });
-    let (mut names, values): (Vec<&str>, Vec<&str>) = told.lines().partition(|line| line.starts_with('w'));
+    let (mut names, values): (Vec<String>, Vec<String>) =
+        told.into_iter().partition(|value| value.starts_with('w'));
     names.sort_unstable();
     wanted.sort_unstable();
     assert_eq!(names, wanted);
     assert_eq!(values, counted);
-    println!("kubectl's watch told all {events} versions, each once");
+    println!("the watch told all {events} versions, each once");
 }
 
 #[test]
@@ -292,18 +312,17 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
         let mut server = kubernetes.serve();
         use_kubectl(&kubernetes);
         let first = kubernetes.shown("get configmap counter -o jsonpath={.metadata.resourceVersion}");
-        let proxy = kubernetes.start("proxy.log", "proxy");
-        let watch = kubernetes.start(
-            "watch.log",
-            "get configmaps --watch -o jsonpath={.data.value}{\"\\n\"}",
+        let proxy = Process::start(
+            &mut kubernetes.kubectl("proxy"),
+            &kubernetes.folder.join("proxy.log"),
         );
-        until("kubectl's proxy and watch", LONG, || {
-            (proxy.output().contains("Starting to serve") && watch.output() == "0\n").then_some(())
+        until("kubectl's proxy", LONG, || {
+            proxy.output().contains("Starting to serve").then_some(())
         });
 
-        let ledger = write_and_kill(&mut members);
+        let ledger = write_and_kill(&mut members, &first);
         let maps = kubernetes.maps();
-        expect_all(&ledger, &maps, &watch);
+        expect_all(&ledger, &maps);
         until("the apiserver's compaction", LONG, || {
             let old = format!("{MAPS}?resourceVersion={first}&resourceVersionMatch=Exact&limit=1");
             (ask("GET", &old, &Value::Null)?.status == 410).then_some(())
