@@ -1,6 +1,7 @@
 //! Calls of cargo, told of and timed.
 
 use std::env;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -17,8 +18,15 @@ pub(crate) fn root() -> PathBuf {
 /// A call of cargo as from a shell. What `cargo run` tells this program of itself would have crates built anew whose
 /// build scripts look at such variables.
 fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(arguments).current_dir(root());
+    let mut command = command_of(&env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(arguments);
+    command
+}
+
+/// The same of a program that calls cargo.
+pub(crate) fn command_of(program: &OsStr) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root());
     let own = ["CARGO_PKG_", "CARGO_MANIFEST_"];
     for (name, _) in env::vars_os() {
         let named = name.to_string_lossy();
@@ -39,7 +47,11 @@ pub(crate) fn run_with(arguments: &[&str], environment: &[(&str, &str)]) -> anyh
 
 /// What a build made: cargo's messages, of which there is one for each artifact.
 pub(crate) fn built(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
-    let mut build = command(arguments);
+    artifacts(arguments, command(arguments))
+}
+
+/// The same of a command that has its arguments already; `arguments` are told to people.
+pub(crate) fn artifacts(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
     build
         .arg("--message-format=json-render-diagnostics")
         .stdout(Stdio::piped());

@@ -1,4 +1,4 @@
-//! Stock hosts in QEMU on which the package is used as by its users: `tests/hosts`.
+//! Stock hosts in QEMU on which what is shipped is used as by its users: `tests/hosts`.
 
 use std::fs;
 use std::path::Path;
@@ -29,10 +29,24 @@ const RELEASES: [(&str, &[&str]); 2] = [
 ];
 
 /// The scripts of each case; between two of them the host starts anew.
-const CASES: [(&str, &[&str]); 3] = [
+const CASES: [(&str, &[&str]); 4] = [
     ("service", &["service.sh", "reboot.sh"]),
     ("beside", &["beside.sh"]),
     ("hardened", &["hardened.sh"]),
+    ("archive", &["archive.sh"]),
+];
+
+/// Further cases: the drivers of `berth machine` that make a host of a stock system.
+const DRIVERS: [&str; 2] = ["generic", "qemu"];
+
+/// What the disk for those has, as Debian's images for clouds do. debootstrap does not find the second by itself.
+const FOR_CLOUDS: [&str; 6] = [
+    "cloud-init",
+    "python3-cffi-backend",
+    "netplan.io",
+    "openssh-server",
+    "sudo",
+    "libpam-systemd",
 ];
 
 /// How long all scripts of a case may take, in seconds. An emulated host is five times as slow.
@@ -40,47 +54,57 @@ const LONGEST: &str = "2400";
 
 /// Plays every case on every release, or those that are `wanted`, by the name of a release or of a case.
 pub(crate) fn run(wanted: &[String]) -> anyhow::Result<()> {
-    let known = |name: &String| {
-        RELEASES.iter().any(|(release, _)| release == name) || CASES.iter().any(|(case, _)| case == name)
-    };
-    if let Some(unknown) = wanted.iter().find(|name| !known(name)) {
+    let releases = RELEASES.map(|(release, _)| release);
+    let cases = [&CASES.map(|(case, _)| case)[..], &DRIVERS].concat();
+    let is_known = |name: &&String| releases.contains(&name.as_str()) || cases.contains(&name.as_str());
+    if let Some(unknown) = wanted.iter().find(|name| !is_known(name)) {
         bail!("there is no release and no case {unknown}");
     }
     packages::install(packages::FOR_HOSTS)?;
-    let berth = package::build("release")?;
-    let newer = package::newer(&berth)?;
+    let made = package::build("release")?;
+    let newer = package::newer(&made.package)?;
     let scripts = cargo::root().join("tests/hosts");
     let disks = cargo::root().join("target/hosts");
-    let chosen = |name: &str, others: &[&str]| {
-        let of_kind = |wanted: &&String| **wanted == name || others.contains(&wanted.as_str());
-        let mut of_kind = wanted.iter().filter(of_kind).peekable();
+    let chosen = |name: &str, kind: &[&str]| {
+        let mut of_kind = wanted
+            .iter()
+            .filter(|wanted| kind.contains(&wanted.as_str()))
+            .peekable();
         of_kind.peek().is_none() || of_kind.any(|wanted| wanted == name)
     };
+    let build = |release: &str, disk: &Path, extras: &[&str]| {
+        package::run(
+            Command::new(scripts.join("build.sh"))
+                .arg(release)
+                .arg(disk)
+                .args(extras),
+        )
+    };
     let mut failed = Vec::new();
-    for (release, extras) in RELEASES {
-        if !chosen(release, &RELEASES.map(|(release, _)| release)) {
-            continue;
+    for (release, extras) in RELEASES
+        .into_iter()
+        .filter(|(release, _)| chosen(release, &releases))
+    {
+        for (case, parts) in CASES.into_iter().filter(|(case, _)| chosen(case, &cases)) {
+            let disk = disks.join(release);
+            build(release, &disk, extras)?;
+            let mut boot = boot(&scripts, &disk, parts);
+            boot.args([
+                &made.package,
+                &newer,
+                &made.archive,
+                &made.image,
+                &scripts.join("cases/check.sh"),
+            ]);
+            failed.extend(play(format!("{release}: {case}"), &mut boot)?);
         }
-        let disk = disks.join(release);
-        let mut build = Command::new(scripts.join("build.sh"));
-        package::run(build.arg(release).arg(&disk).args(extras))?;
-        for (case, parts) in CASES {
-            if !chosen(case, &CASES.map(|(case, _)| case)) {
-                continue;
-            }
-            println!("\n== {release}: {case}");
-            let started = Instant::now();
-            let status = boot(&scripts, &disk, parts)
-                .args([&berth, &newer])
-                .arg(scripts.join("cases/check.sh"))
-                .status()?;
-            println!(
-                "== {release}: {case}: {status} after {} s",
-                started.elapsed().as_secs()
-            );
-            if !status.success() {
-                failed.push(format!("{release}: {case}"));
-            }
+        for driver in DRIVERS.into_iter().filter(|driver| chosen(driver, &cases)) {
+            let disk = disks.join(format!("{release}-cloud"));
+            build(release, &disk, &FOR_CLOUDS)?;
+            package::run(Command::new(scripts.join("cloud.sh")).arg(&disk))?;
+            let mut create = Command::new(scripts.join("machines.sh"));
+            create.arg(driver).arg(&made.binary).arg(disk.join("image"));
+            failed.extend(play(format!("{release}: {driver}"), &mut create)?);
         }
     }
     fs::remove_file(newer)?;
@@ -88,6 +112,15 @@ pub(crate) fn run(wanted: &[String]) -> anyhow::Result<()> {
         bail!("failed: {}", failed.join(", "));
     }
     Ok(())
+}
+
+/// Plays one case, and gives its name back if it fails.
+fn play(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
+    println!("\n== {name}");
+    let started = Instant::now();
+    let status = command.status()?;
+    println!("== {name}: {status} after {} s", started.elapsed().as_secs());
+    Ok((!status.success()).then_some(name))
 }
 
 /// The call that plays `parts`, without the files that they take.

@@ -2,12 +2,14 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod archives;
 mod cargo;
 mod failures;
 mod hosts;
 mod package;
 mod packages;
 mod peers;
+mod portable;
 mod suite;
 
 use std::env;
@@ -28,9 +30,10 @@ commands:
   bench [ARGS]  measure Berth beside the newest etcd, crun, runc and docker that Debian has, and print the ratios
   peers         unpack those that bench measures, install nothing, and print the folder: BERTH_PEERS for berth-bench
   package [PROFILE]
-                build a Debian package of this commit, with cargo's profile dist unless another one is named
+                build this commit for glibc 2.28, with cargo's profile dist unless another one is named: a Debian package,
+                a plain archive, and an image that runs a store
   hosts [NAME..]
-                boot stock Debian hosts in QEMU and use the package there as its users do; NAME is a release or a case
+                boot stock Debian hosts in QEMU and use those there, and berth machine; NAME is a release or a case
   doc           build the API documentation of every crate";
 
 fn main() -> ExitCode {
@@ -43,8 +46,12 @@ fn main() -> ExitCode {
         "ci" => test().and_then(|()| dependency_rules()),
         "bench" => bench(&rest),
         "peers" => peers::unpacked().map(|folder| println!("{}", folder.display())),
-        "package" => package::build(rest.first().map_or("dist", String::as_str))
-            .map(|made| println!("\n{}", made.display())),
+        "package" => package::build(rest.first().map_or("dist", String::as_str)).map(|made| {
+            println!();
+            for file in [made.package, made.archive, made.image] {
+                println!("{}", file.display());
+            }
+        }),
         "hosts" => hosts::run(&rest),
         "doc" => document(),
         _ => {

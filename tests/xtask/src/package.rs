@@ -1,32 +1,39 @@
-//! The Debian package: the binary, what it says of itself, and `tests/xtask/debian`, put together by debhelper.
+//! What is shipped. The Debian package is the binary, what it says of itself, and `tests/xtask/debian`, put together by debhelper.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 
-use crate::{cargo, packages};
+use crate::{archives, cargo, packages, portable};
 
 /// The version that the package has, that of the workspace.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Builds berth by a cargo profile, and the package from it. Returns the package's file.
-pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
+/// The files of one build.
+#[derive(Debug)]
+pub(crate) struct Shipped {
+    pub(crate) binary: PathBuf,
+    pub(crate) package: PathBuf,
+    pub(crate) archive: PathBuf,
+    pub(crate) image: PathBuf,
+}
+
+/// Builds berth by a cargo profile, and all that is shipped from it.
+pub(crate) fn build(profile: &str) -> anyhow::Result<Shipped> {
     packages::install(packages::FOR_PACKAGING)?;
-    let built = cargo::built(&["build", "--profile", profile, "--package", "berth"])?;
-    let binary = built
-        .iter()
-        .find_map(|message| message["executable"].as_str())
-        .context("cargo built no berth")?;
+    let binary = portable::build(profile)?;
     let above = cargo::root().join("target/package");
     // Packages of other versions, too.
     drop(fs::remove_dir_all(&above));
     let source = above.join("berth");
     copy(&cargo::root().join("tests/xtask/debian"), &source.join("debian"))?;
     fs::create_dir_all(source.join("usr/bin"))?;
-    fs::copy(binary, source.join("usr/bin/berth"))?;
-    run(Command::new(binary).arg("__manual").arg(&source))?;
+    fs::copy(&binary, source.join("usr/bin/berth"))?;
+    run(Command::new(&binary).arg("__manual").arg(&source))?;
+    let archive = archives::plain(&source, &above)?;
+    let image = archives::image(&binary, &above)?;
     fs::write(source.join("debian/changelog"), changelog()?)?;
     run(Command::new("debian/rules").arg("binary").current_dir(&source))?;
     fs::remove_dir_all(&source)?;
@@ -34,7 +41,13 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
         .filter_map(Result::ok)
         .map(|entry| entry.path());
     let mut made = made.filter(|path| path.extension().is_some_and(|end| end == "deb"));
-    made.next().context("debhelper made no package")
+    let package = made.next().context("debhelper made no package")?;
+    Ok(Shipped {
+        binary,
+        package,
+        archive,
+        image,
+    })
 }
 
 /// The same package under a higher version, to upgrade to.
@@ -76,6 +89,18 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
         fs::copy(entry.path(), to.join(entry.file_name()))?;
     }
     Ok(())
+}
+
+/// What a program prints that ends well.
+pub(crate) fn printed(command: &mut Command) -> anyhow::Result<String> {
+    let output = command
+        .stderr(Stdio::inherit())
+        .output()
+        .with_context(|| format!("{command:?}"))?;
+    if !output.status.success() {
+        bail!("{command:?}: {}", output.status);
+    }
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs a program to its end, which has to be a good one.

@@ -95,12 +95,24 @@ pub(crate) const FOR_BENCHMARKS: &[Package] = &[
 ];
 
 /// What `cargo xtask package` needs.
-pub(crate) const FOR_PACKAGING: &[Package] = &[package("debhelper", "/usr/bin/dh")];
+pub(crate) const FOR_PACKAGING: &[Package] = &[
+    PIP,
+    package("binutils", "/usr/bin/readelf"),
+    package("debhelper", "/usr/bin/dh"),
+];
 
 /// What `cargo xtask hosts` needs on top.
 pub(crate) const FOR_HOSTS: &[Package] = &[
+    BUSYBOX,
+    CURL,
+    DOCKER,
+    IP,
     package("debootstrap", "/usr/sbin/debootstrap"),
     package("e2fsprogs", "/sbin/mke2fs"),
+    package("syslinux", "/usr/bin/syslinux"),
+    package("fdisk", "/sbin/sfdisk"),
+    package("openssh-client", "/usr/bin/ssh"),
+    package("qemu-utils", "/usr/bin/qemu-img"),
     package("qemu-system-x86", "/usr/bin/qemu-system-x86_64"),
 ];
 

@@ -1,0 +1,100 @@
+//! A binary for every Linux with glibc 2.28 or newer: zig links it against the symbols of that version.
+
+use std::env;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+
+use crate::cargo;
+use crate::package::{printed, run};
+
+/// The oldest glibc that it runs with: that of Debian 10 and RHEL 8.
+const GLIBC: [u32; 2] = [2, 28];
+
+/// Python packages.
+const TOOLS: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
+
+/// Builds berth by a cargo profile.
+pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
+    let tools = tools()?;
+    let target = format!("{}-unknown-linux-gnu", env::consts::ARCH);
+    let mut build = cargo::command_of(tools.join("bin/cargo-zigbuild").as_os_str());
+    build
+        .args(["zigbuild", "--profile", profile, "--package", "berth", "--target"])
+        .arg(format!("{target}.{}.{}", GLIBC[0], GLIBC[1]))
+        .env("PYTHONPATH", tools);
+    let built = cargo::artifacts(&["zigbuild", "--profile", profile], build)?;
+    let binary = built.iter().find_map(|message| message["executable"].as_str());
+    let binary = Path::new(binary.context("cargo built no berth")?);
+    check(&printed(
+        Command::new("readelf")
+            .args(["--wide", "--version-info", "--dynamic"])
+            .arg(binary),
+    )?)?;
+    Ok(binary.to_owned())
+}
+
+/// The folder with the tools, which are installed when they are missing.
+fn tools() -> anyhow::Result<PathBuf> {
+    let folder = cargo::root().join("target/zig");
+    let (note, wanted) = (folder.join("made-from"), TOOLS.join(" "));
+    if fs::read_to_string(&note).is_ok_and(|made| made == wanted) {
+        return Ok(folder);
+    }
+    println!("== installing {wanted}");
+    drop(fs::remove_dir_all(&folder));
+    run(Command::new("pip3")
+        .args(["install", "--quiet", "--target"])
+        .arg(&folder)
+        .args(TOOLS))?;
+    fs::write(note, wanted)?;
+    Ok(folder)
+}
+
+/// Refuses a binary of which readelf says that it needs a newer glibc, or any other library.
+fn check(described: &str) -> anyhow::Result<()> {
+    let words = || described.split(|letter: char| letter.is_whitespace() || "()[]".contains(letter));
+    let mut versions = words().filter_map(|word| word.strip_prefix("GLIBC_")).peekable();
+    ensure!(versions.peek().is_some(), "readelf names no version of glibc");
+    for version in versions {
+        let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
+        ensure!(
+            numbers.is_ok_and(|numbers| numbers[..] <= GLIBC[..]),
+            "the binary needs GLIBC_{version}"
+        );
+    }
+    let of_glibc = [
+        "libc.",
+        "libm.",
+        "libdl.",
+        "libpthread.",
+        "librt.",
+        "libutil.",
+        "ld-linux",
+    ];
+    for library in words().filter(|word| word.contains(".so")) {
+        ensure!(
+            of_glibc.iter().any(|name| library.starts_with(name)),
+            "the binary needs {library}"
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newer_symbols_and_other_libraries_are_refused() {
+        let old = "(NEEDED) Shared library: [libc.so.6]\n 2 (GLIBC_2.2.5) 3 (GLIBC_2.3)\n Name: GLIBC_2.28 Flags: none";
+        assert!(check(old).is_ok());
+        for more in ["GLIBC_2.29", "GLIBC_3.0", "GLIBC_ABI_DT_RELR", "libgcc_s.so.1"] {
+            let refused = check(&format!("{old} ({more})")).expect_err(more);
+            assert_eq!(refused.to_string(), format!("the binary needs {more}"));
+        }
+        assert!(check("").is_err());
+    }
+}
