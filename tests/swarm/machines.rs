@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Finished, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until};
+use berth_harness::{DockerCli, Finished, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until};
 
 use crate::{PATIENCE, berth, door, expect_key, host_of, listed, put, sleeper, took};
 
@@ -258,6 +258,51 @@ fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
     Leftovers::of(&[&own]).expect_none();
 }
 
+/// The local machine `host1` has the container `db`, with a volume.
+fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
+    assert_eq!(
+        operator.line("berth machine url host1").ok(),
+        "tcp://198.19.255.2:2376"
+    );
+    let writes = "trap 'echo stopped >> /data/log; exit' TERM; echo started >> /data/log; sleep 10000 & wait";
+    let flags = "run -d --name polite --restart always -v data:/data app sh -c".split(' ');
+    docker.ok(&flags.chain([writes]).collect::<Vec<_>>());
+    let expect_log = |wanted: &str| {
+        until(wanted, PATIENCE, || {
+            let log = docker.run(&["exec", "polite", "cat", "/data/log"]).stdout;
+            (log.split_whitespace().eq(wanted.split(' '))).then_some(())
+        });
+    };
+    expect_log("started");
+    let stopped =
+        operator.line("berth machine stop host1; berth machine status host1; berth machine stop host1");
+    assert_eq!(stopped.ok(), "Stopped");
+    let refused = operator.line("berth machine ssh host1 true");
+    assert!(
+        refused.stderr.contains("berth machine start host1"),
+        "{refused:?}"
+    );
+    operator.line("berth machine restart host1").ok();
+    expect_log("started stopped started");
+    operator.line("berth machine restart host1").ok();
+    expect_log("started stopped started stopped started");
+}
+
+/// Nothing is left of a virtual machine that cannot be made. `cargo xtask hosts` boots real ones.
+fn expect_no_virtual_machine(operator: &Operator<'_>) {
+    for (flags, said) in [
+        ("", "needs --qemu-image"),
+        ("--qemu-image none", "No such file"),
+        ("--qemu-image .", "qemu"),
+    ] {
+        let refused = operator.line(&format!(
+            "berth machine create -d qemu --local-dir machines {flags} vm"
+        ));
+        assert!(refused.code == 1 && refused.stderr.contains(said), "{refused:?}");
+        assert!(!operator.home.join("machines/vm").exists());
+    }
+}
+
 #[test]
 fn local_machines_make_a_cluster_on_one_host() {
     need_root();
@@ -277,6 +322,7 @@ fn local_machines_make_a_cluster_on_one_host() {
         refused.stderr.contains("nonsense") && !operator.home.join("machines/host1").exists(),
         "{refused:?}"
     );
+    expect_no_virtual_machine(&operator);
     operator.line(&format!("{create} host1; {create} host2")).ok();
     put(&hosts, 0, "shared", "yes");
     assert_eq!(
@@ -306,6 +352,7 @@ fn local_machines_make_a_cluster_on_one_host() {
     until("db after the power cut", PATIENCE, || {
         (docker.run(&["exec", "db", "true"]).code == 0).then_some(())
     });
+    expect_stop_and_restart(&operator, &docker);
     crate::expect_why(&hosts, 0, "web", "keeps its image ready");
     operator.line("berth machine rm -y host2").ok();
     until("web on another host", PATIENCE, || {

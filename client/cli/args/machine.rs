@@ -43,11 +43,11 @@ pub(crate) enum MachineCommand {
         #[command(flatten)]
         machine: MachineName,
     },
-    /// Start local machines
+    /// Start local and virtual machines
     Start(MachineNames),
-    /// Stop local machines, and their containers first
+    /// Stop local and virtual machines, and their containers first
     Stop(MachineNames),
-    /// End local machines at once, as a power cut does
+    /// End local and virtual machines at once, as a power cut does
     Kill(MachineNames),
     /// Reboot machines
     Restart(MachineNames),
@@ -63,7 +63,7 @@ pub(crate) enum MachineCommand {
     },
     /// Take machines out of the cluster
     ///
-    /// A local machine is deleted with all its data. Any other keeps berth, its containers and its data.
+    /// A local or virtual machine is deleted with all its data. Any other keeps berth, its containers and its data.
     Rm {
         #[command(flatten)]
         machines: MachineNames,
@@ -83,6 +83,8 @@ pub(crate) enum DriverName {
     Generic,
     /// Namespaces of this host, to try a cluster out
     Local,
+    /// A virtual machine on this host, from an image with cloud-init
+    Qemu,
 }
 
 /// Install berth on a machine, and have it join the cluster
@@ -116,9 +118,24 @@ pub(crate) struct MachineCreateArgs {
     /// The port of its engine for docker's clients
     #[arg(long, value_name = "PORT", default_value_t = 2376, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) generic_engine_port: u16,
-    /// Where the folders of local machines are
+    /// Where the folders of local and virtual machines are
     #[arg(long, value_name = "DIR", default_value = "/var/lib/berth-machines")]
     pub(crate) local_dir: PathBuf,
+    /// The image that a virtual machine boots a copy of: a disk with cloud-init, sshd and systemd
+    #[arg(long, value_name = "FILE")]
+    pub(crate) qemu_image: Option<PathBuf>,
+    /// Its memory
+    #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(256..))]
+    pub(crate) qemu_memory: u32,
+    /// Its processors
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) qemu_cpu_count: u16,
+    /// The size of its disk, unless the image is larger
+    #[arg(long, value_name = "MIB", default_value_t = 20_000)]
+    pub(crate) qemu_disk_size: u32,
+    /// Emulate its processors, also where there is KVM
+    #[arg(long)]
+    pub(crate) qemu_no_kvm: bool,
     /// Where the other hosts reach it; the address on its way to them unless given
     #[arg(long, value_name = "ADDR[:PORT]")]
     pub(crate) advertise_addr: Option<String>,

@@ -6,6 +6,7 @@
 mod client_files;
 mod create;
 mod local;
+mod qemu;
 mod shell;
 mod show;
 
@@ -56,12 +57,13 @@ impl Machines {
     /// A machine that this host can work on.
     fn reach(&self, name: &str) -> anyhow::Result<&Machine> {
         let machine = self.find(name)?;
-        match &machine.driver {
-            MachineDriver::Local { owner, .. } if *owner != self.own => {
-                bail!("{name} is a local machine of another host: run this there")
-            }
-            MachineDriver::Local { .. } | MachineDriver::Generic { .. } => Ok(machine),
+        if machine.driver.home().is_some_and(|(owner, _)| owner != self.own) {
+            bail!(
+                "{name} is a {} machine of another host: run this there",
+                machine.driver.name()
+            );
         }
+        Ok(machine)
     }
 
     async fn carry_out(&self, global: &Global, command: MachineCommand) -> anyhow::Result<u8> {
@@ -133,7 +135,7 @@ impl Machines {
 
     async fn remove_all(&self, names: &MachineNames, force: bool, yes: bool) -> anyhow::Result<u8> {
         let question = format!(
-            "About to remove {}. A local machine is deleted with its volumes; any other leaves the cluster and keeps its containers.\n",
+            "About to remove {}. A local or virtual machine is deleted with its volumes; any other leaves the cluster and keeps its containers.\n",
             names.names.join(", ")
         );
         if !force && !yes && !confirms(&question, "nothing was removed")? {
@@ -167,11 +169,13 @@ impl Machines {
         if removed.is_ok() && is_in().await? {
             removed = match &machine.driver {
                 // Its containers fail over.
-                MachineDriver::Local { .. } => Ok(self.engine.remove_host(&machine.host, true).await?),
+                MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => {
+                    Ok(self.engine.remove_host(&machine.host, true).await?)
+                }
                 MachineDriver::Generic { .. } => Shell::of(machine)?.service(&["berth", "leave"]).map(drop),
             };
         }
-        if matches!(machine.driver, MachineDriver::Local { .. }) {
+        if machine.driver.home().is_some() {
             removed = removed.and_then(|()| local::destroy(machine));
         }
         match removed {
@@ -203,14 +207,18 @@ fn end_of(mut command: Command) -> anyhow::Result<u8> {
 
 fn need_local(machine: &Machine, action: &str) -> anyhow::Result<()> {
     match machine.driver {
-        MachineDriver::Local { .. } => Ok(()),
+        MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => Ok(()),
         MachineDriver::Generic { .. } => bail!("{}: generic driver does not support {action}", machine.name),
     }
 }
 
 fn start(machine: &Machine) -> anyhow::Result<()> {
     need_local(machine, "start")?;
-    local::power_on(machine)?;
+    if matches!(machine.driver, MachineDriver::Qemu { .. }) {
+        qemu::boot(machine)?;
+    } else {
+        local::power_on(machine)?;
+    }
     let shell = Shell::of(machine)?;
     shell.service(&["name", &machine.name])?;
     shell.service(&["start"])?;
@@ -220,10 +228,12 @@ fn start(machine: &Machine) -> anyhow::Result<()> {
 
 fn stop(machine: &Machine, is_gentle: bool) -> anyhow::Result<()> {
     need_local(machine, if is_gentle { "stop" } else { "kill" })?;
-    if is_gentle {
-        local::shut_down(machine)?;
-    } else {
+    if !is_gentle {
         local::power_off(machine)?;
+    } else if matches!(machine.driver, MachineDriver::Qemu { .. }) {
+        qemu::shut_down(machine)?;
+    } else {
+        local::shut_down(machine)?;
     }
     note(&format!(
         "Machine \"{}\" was {}.",
@@ -234,10 +244,10 @@ fn stop(machine: &Machine, is_gentle: bool) -> anyhow::Result<()> {
 }
 
 fn restart(machine: &Machine) -> anyhow::Result<()> {
-    if matches!(machine.driver, MachineDriver::Local { .. }) {
+    if machine.driver.home().is_some() {
         return stop(machine, true).and_then(|()| start(machine));
     }
-    Shell::of(machine)?.reboot()?;
+    Shell::of(machine)?.go_down("reboot")?;
     note(&format!("Machine \"{}\" is restarting.", machine.name));
     Ok(())
 }

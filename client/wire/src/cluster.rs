@@ -262,15 +262,40 @@ pub enum MachineDriver {
         /// The folder there with all its files.
         folder: String,
     },
+    /// It is a virtual machine on another host, and reached by ssh from there.
+    Qemu {
+        /// The id of that host.
+        owner: String,
+        /// The folder there with its disk and its keys.
+        folder: String,
+        /// What ssh is told.
+        ssh: SshAccess,
+        /// Its memory, in MiB.
+        memory: u32,
+        /// Its processors.
+        cpus: u16,
+        /// They are emulated, also where there is KVM.
+        is_emulated: bool,
+    },
 }
 
 impl MachineDriver {
+    /// The id of the host that the machine runs on, and its folder there; none for one that stands by itself.
+    #[must_use]
+    pub fn home(&self) -> Option<(&str, &str)> {
+        match self {
+            Self::Generic { .. } => None,
+            Self::Local { owner, folder } | Self::Qemu { owner, folder, .. } => Some((owner, folder)),
+        }
+    }
+
     /// What `--driver` calls it.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::Generic { .. } => "generic",
             Self::Local { .. } => "local",
+            Self::Qemu { .. } => "qemu",
         }
     }
 }

@@ -8,7 +8,7 @@ use berth_wire::cluster::{HostRow, Machine, MachineDriver, SshAccess};
 use toml::{Table, Value};
 
 use super::shell::{Shell, ssh};
-use super::{Machines, client_files, local};
+use super::{Machines, client_files, local, qemu};
 use crate::args::{DriverName, MachineCreateArgs};
 use crate::terminal::note;
 
@@ -47,6 +47,7 @@ impl Machines {
         let mut machine = match args.driver {
             DriverName::Generic => generic(args)?,
             DriverName::Local => local::plan(self, name, &args.local_dir).await?,
+            DriverName::Qemu => qemu::plan(self, args).await?,
         };
         machine.engine_port = args.generic_engine_port;
         machine.names = [&machine.address, name, "localhost", "127.0.0.1"]
@@ -54,7 +55,7 @@ impl Machines {
             .into();
         machine.names.extend(args.tls_san.iter().cloned());
         let made = self.provision(&mut machine, args).await;
-        if made.is_err() && args.driver == DriverName::Local {
+        if made.is_err() && args.driver != DriverName::Generic {
             // The first failure is the one to tell.
             drop(local::destroy(&machine));
         }
@@ -68,8 +69,10 @@ impl Machines {
     async fn provision(&self, machine: &mut Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
         let settings = settings(machine, args)?;
         let hosts = self.engine.hosts().await?;
-        if args.driver == DriverName::Local {
-            local::power_on(machine)?;
+        match args.driver {
+            DriverName::Generic => {}
+            DriverName::Local => local::power_on(machine)?,
+            DriverName::Qemu => qemu::make(machine, args).and_then(|()| qemu::boot(machine))?,
         }
         let shell = Shell::of(machine)?;
         let has_systemd = check(&shell)?;
@@ -92,7 +95,7 @@ impl Machines {
         shell.service(&["name", &machine.name])?;
         shell.service(&["certify", &machine.names.join(",")])?;
         shell.service(&["restart"])?;
-        if !has_systemd && args.driver == DriverName::Generic {
+        if !has_systemd && args.driver != DriverName::Local {
             note(
                 "the machine has no systemd: after a reboot, start there: berth dev --config /etc/berth/berth.toml",
             );
@@ -109,6 +112,7 @@ impl Machines {
                     .chain(advertised)
                     .collect::<Vec<_>>(),
             )?;
+            shell.service(&["listed"])?;
             host = own_host(&shell);
         }
         let host = host.context("the machine has joined, and does not list itself")?;

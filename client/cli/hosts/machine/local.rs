@@ -1,5 +1,6 @@
 //! The driver `local`: a machine in namespaces of this host, to try a cluster out. It shares the kernel and most files with this host,
-//! reaches no network beyond it, and has its own programs, data and log in one folder.
+//! reaches no network beyond it, and has its own programs, data and log in one folder. Virtual machines (`qemu.rs`) have their
+//! folders and addresses in the same way.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -12,39 +13,52 @@ use berth_wire::cluster::{Machine, MachineDriver};
 use super::Machines;
 use super::shell::Shell;
 
-const SCRIPT: &str = include_str!("local.sh");
+const LOCAL: &str = concat!(include_str!("bridge.sh"), include_str!("local.sh"));
+const QEMU: &str = concat!(include_str!("bridge.sh"), include_str!("qemu.sh"));
 
-/// The addresses of local machines but for their last part; that of the bridge ends in 1. `local.sh` has the same.
+/// The addresses of local machines but for their last part; that of the bridge ends in 1. `bridge.sh` has the same.
 const NET: &str = "198.19.255";
 
-fn folder(machine: &Machine) -> &str {
-    match &machine.driver {
-        MachineDriver::Local { folder, .. } => folder,
-        MachineDriver::Generic { .. } => "",
-    }
+pub(super) fn folder(machine: &Machine) -> &str {
+    machine.driver.home().map_or("", |(_, folder)| folder)
 }
 
-fn script(machine: &Machine, action: &str) -> anyhow::Result<String> {
+/// Does an action of the driver's script, which is the first of the words.
+pub(super) fn script(machine: &Machine, words: &[&str]) -> anyhow::Result<String> {
+    let (script, needs) = if matches!(machine.driver, MachineDriver::Qemu { .. }) {
+        (
+            QEMU,
+            "A virtual machine needs root, and the packages qemu-system-x86, qemu-utils, iproute2 and openssh-client",
+        )
+    } else {
+        (
+            LOCAL,
+            "A local machine needs root, and the packages iproute2 and util-linux",
+        )
+    };
+    let (action, rest) = words.split_first().context("no action")?;
     let number = machine.address.rsplit('.').next().unwrap_or_default();
     let mut command = Command::new("sh");
     command
-        .args(["-c", SCRIPT, "berth-machine", action, folder(machine), number])
+        .args(["-c", script, "berth-machine", action, folder(machine), number])
+        .args(rest)
         .stdin(Stdio::null());
     let done = command.output().context("cannot run sh")?;
     if !done.status.success() {
         let said = String::from_utf8_lossy(&done.stderr);
-        bail!(
-            "{}: {}\nA local machine needs root, and the packages iproute2 and util-linux",
-            machine.name,
-            said.trim()
-        );
+        bail!("{}: {}\n{needs}", machine.name, said.trim());
     }
     Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
 }
 
 /// The record of a new one, in a new folder below `parent`.
 pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyhow::Result<Machine> {
-    let is_here = |machine: &&Machine| matches!(&machine.driver, MachineDriver::Local { owner, .. } if *owner == machines.own);
+    let is_here = |machine: &&Machine| {
+        machine
+            .driver
+            .home()
+            .is_some_and(|(owner, _)| owner == machines.own)
+    };
     let here: Vec<&Machine> = machines.all.iter().filter(is_here).collect();
     let hosts = machines.engine.hosts().await?;
     if let Some(far) = hosts
@@ -52,13 +66,13 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
         .find(|row| !row.is_own && here.iter().all(|machine| machine.host != row.host.id))
     {
         bail!(
-            "{} could not reach a local machine: those are for a cluster on one host",
+            "{} could not reach a local or virtual machine: those are for a cluster on one host",
             far.host.name
         );
     }
     let mut free = (2..=254).map(|number| format!("{NET}.{number}"));
     let address = free.find(|address| here.iter().all(|machine| machine.address != *address));
-    let address = address.context("a host has 253 local machines at most")?;
+    let address = address.context("a host has 253 local and virtual machines at most")?;
     let folder = std::path::absolute(parent.join(name))?;
     let text = folder
         .to_str()
@@ -97,15 +111,15 @@ pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
 
 /// The number of its first process; none if it is stopped.
 pub(super) fn first_process(machine: &Machine) -> Option<String> {
-    script(machine, "pid").ok()
+    script(machine, &["pid"]).ok()
 }
 
 pub(super) fn power_on(machine: &Machine) -> anyhow::Result<()> {
-    script(machine, "up").map(drop)
+    script(machine, &["up"]).map(drop)
 }
 
 pub(super) fn power_off(machine: &Machine) -> anyhow::Result<()> {
-    script(machine, "down").map(drop)
+    script(machine, &["down"]).map(drop)
 }
 
 /// Stops its containers, and then the machine.
@@ -127,7 +141,11 @@ pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
         return Ok(());
     }
     // One that was killed has left cgroups, which only its engine knows.
-    let cleared = power_on(machine).and_then(|()| shut_down(machine));
+    let cleared = if matches!(machine.driver, MachineDriver::Local { .. }) {
+        power_on(machine).and_then(|()| shut_down(machine))
+    } else {
+        Ok(())
+    };
     power_off(machine)?;
     fs::remove_dir_all(folder).with_context(|| format!("cannot remove {folder}"))?;
     cleared

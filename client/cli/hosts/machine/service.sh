@@ -111,11 +111,18 @@ case $action in
     settle)
         within 300 "$berth" ls --quorum / || "$berth" ls --quorum / > /dev/null
         ;;
+    # Waits until the machine has read the list of hosts: a slow one has not when its join returns.
+    listed)
+        within 300 "$berth" hosts || "$berth" hosts > /dev/null
+        ;;
     # Ends the containers, and removes their network and cgroups. Each WORD is a flag of the engine.
     clear)
         stop
         "$berth" engine --stop-containers --until-stdin-ends --listen-dns '' "$@" < /dev/null 2> /dev/null
         ;;
+    # Waits until the system has started, whether all of its services have or not.
+    booted) if has_systemd; then systemctl is-system-running --wait > /dev/null || true; fi ;;
     reboot) shutdown -r now ;;
+    poweroff) shutdown -h now ;;
     berth) exec "$berth" "$@" ;;
 esac

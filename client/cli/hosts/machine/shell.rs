@@ -70,12 +70,14 @@ pub(super) fn ssh(access: &SshAccess, flags: &[&str]) -> Command {
 
 impl<'a> Shell<'a> {
     pub(super) fn of(machine: &'a Machine) -> anyhow::Result<Self> {
+        let running = || {
+            local::first_process(machine)
+                .with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))
+        };
         let way = match &machine.driver {
             MachineDriver::Generic { ssh } => Way::Ssh(ssh),
-            MachineDriver::Local { .. } => Way::Namespaces(
-                local::first_process(machine)
-                    .with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))?,
-            ),
+            MachineDriver::Local { .. } => Way::Namespaces(running()?),
+            MachineDriver::Qemu { ssh, .. } => running().map(|_| Way::Ssh(ssh))?,
         };
         Ok(Self { machine, way })
     }
@@ -144,17 +146,18 @@ impl<'a> Shell<'a> {
         let done = self.script(&["install"], program.into())?;
         self.printed(&done).map(drop).map_err(|error| {
             if format!("{error}").contains("GLIBC") {
-                anyhow!("{error}\nThis berth needs a newer C library than the machine has: build berth on a system as old as that")
+                anyhow!("{error}\nThis berth needs a newer C library than the machine has: use the one that cargo xtask package builds, which needs glibc 2.28")
             } else {
                 error
             }
         })
     }
 
-    pub(super) fn reboot(&self) -> anyhow::Result<()> {
+    /// Does an action that may end the connection: `reboot` or `poweroff`.
+    pub(super) fn go_down(&self, action: &str) -> anyhow::Result<()> {
         // Else a machine that cannot be reached would pass for one that has gone down before it could answer.
         self.service(&["describe"])?;
-        let done = self.script(&["reboot"], Stdio::null())?;
+        let done = self.script(&[action], Stdio::null())?;
         if done.status.code() == Some(SSH_FAILED) {
             Ok(())
         } else {

@@ -44,7 +44,7 @@ impl Machines {
     }
 
     pub(super) fn state(&self, machine: &Machine, hosts: &[HostRow]) -> &'static str {
-        let is_local = matches!(machine.driver, MachineDriver::Local { .. });
+        let is_local = machine.driver.home().is_some();
         match hosts.iter().find(|row| row.host.id == machine.host) {
             _ if is_local && self.reach(&machine.name).is_ok() && local::first_process(machine).is_none() => {
                 "Stopped"
@@ -131,12 +131,15 @@ pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result
     let folder = client_files::folder(machine)?;
     let file = |name: &str| folder.join(name).to_string_lossy().into_owned();
     let mut driver = json!({ "IPAddress": machine.address, "MachineName": machine.name, "EnginePort": machine.engine_port });
-    match &machine.driver {
-        MachineDriver::Generic { ssh } => {
-            (driver["SSHUser"], driver["SSHKeyPath"]) = (json!(ssh.user), json!(ssh.key));
-            driver["SSHPort"] = json!(ssh.port.unwrap_or(22));
-        }
-        MachineDriver::Local { folder, .. } => driver["StorePath"] = json!(folder),
+    if let MachineDriver::Generic { ssh } | MachineDriver::Qemu { ssh, .. } = &machine.driver {
+        (driver["SSHUser"], driver["SSHKeyPath"]) = (json!(ssh.user), json!(ssh.key));
+        driver["SSHPort"] = json!(ssh.port.unwrap_or(22));
+    }
+    if let MachineDriver::Qemu { memory, cpus, .. } = &machine.driver {
+        (driver["Memory"], driver["CPU"]) = (json!(memory), json!(cpus));
+    }
+    if let Some((_, folder)) = machine.driver.home() {
+        driver["StorePath"] = json!(folder);
     }
     let document = json!({
         "ConfigVersion": 3, "Name": machine.name, "DriverName": machine.driver.name(), "Driver": driver, "HostID": machine.host,

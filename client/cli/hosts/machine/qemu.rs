@@ -1,0 +1,122 @@
+//! The driver `qemu`: a virtual machine on this host, beside the local ones on their bridge. cloud-init gives it its name, its address
+//! and its keys; from then on it is a machine with ssh.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
+
+use super::shell::Shell;
+use super::{Machines, local};
+use crate::args::MachineCreateArgs;
+use crate::terminal::note;
+
+/// Longest wait for a machine to start or to shut down. An emulated one takes minutes.
+const LONGEST_CHANGE: Duration = Duration::from_secs(900);
+/// Pause between two looks at it.
+const LOOK: Duration = Duration::from_secs(1);
+
+fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
+    let image = args
+        .qemu_image
+        .as_ref()
+        .context("the driver qemu needs --qemu-image")?;
+    let found = image.canonicalize();
+    let found = found.with_context(|| format!("--qemu-image {}", image.display()))?;
+    Ok(found.to_string_lossy().into_owned())
+}
+
+/// The record of a new one, with an empty folder.
+pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyhow::Result<Machine> {
+    ensure!(
+        cfg!(target_arch = "x86_64"),
+        "the driver qemu needs a host with the architecture x86_64"
+    );
+    image(args)?;
+    let mut machine = local::plan(machines, &args.name, &args.local_dir).await?;
+    let folder = local::folder(&machine).to_owned();
+    machine.settings = "/etc/berth".to_owned();
+    machine.driver = MachineDriver::Qemu {
+        owner: machines.own.clone(),
+        ssh: SshAccess {
+            destination: machine.address.clone(),
+            user: "root".to_owned(),
+            port: None,
+            key: format!("{folder}/key"),
+            config: format!("{folder}/ssh-config"),
+        },
+        folder,
+        memory: args.qemu_memory,
+        cpus: args.qemu_cpu_count,
+        is_emulated: args.qemu_no_kvm,
+    };
+    Ok(machine)
+}
+
+/// Makes its disk and its keys.
+pub(super) fn make(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
+    let size = args.qemu_disk_size.to_string();
+    local::script(machine, &["make", &machine.name, &image(args)?, &size]).map(drop)
+}
+
+/// Starts it, and returns when it lets ssh in.
+pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
+    let MachineDriver::Qemu {
+        memory,
+        cpus,
+        is_emulated,
+        folder,
+        ..
+    } = &machine.driver
+    else {
+        bail!("{} is no virtual machine", machine.name);
+    };
+    // QEMU takes the first accelerator that works.
+    let kvm = if *is_emulated { "" } else { "-accel kvm" };
+    let words = format!("up {kvm} -accel tcg -cpu max -m {memory} -smp {cpus}");
+    local::script(machine, &words.split_whitespace().collect::<Vec<_>>())?;
+    note(&format!("waiting for {} to boot", machine.name));
+    let begun = Instant::now();
+    loop {
+        ensure!(
+            local::first_process(machine).is_some(),
+            "QEMU has ended: {}",
+            last_lines(folder, "boot")
+        );
+        match Shell::of(machine)?.service(&["booted"]) {
+            Ok(_) => return Ok(()),
+            Err(error) if begun.elapsed() > LONGEST_CHANGE => bail!(
+                "{}\nThe image has to boot by BIOS and to have cloud-init and sshd. Its console ends with:\n{}",
+                error.to_string().lines().next().unwrap_or_default(),
+                last_lines(folder, "console")
+            ),
+            Err(_) => std::thread::sleep(LOOK),
+        }
+    }
+}
+
+fn last_lines(folder: &str, log: &str) -> String {
+    let bytes = std::fs::read(Path::new(folder).join("log").join(log)).unwrap_or_default();
+    let text =
+        String::from_utf8_lossy(&bytes).replace(|letter: char| letter.is_control() && letter != '\n', "");
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(5)..].join("\n")
+}
+
+/// Has its system shut down.
+pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
+    if local::first_process(machine).is_some() {
+        Shell::of(machine)?.go_down("poweroff")?;
+    }
+    let begun = Instant::now();
+    while local::first_process(machine).is_some() {
+        ensure!(
+            begun.elapsed() < LONGEST_CHANGE,
+            "{0} does not shut down: berth machine kill {0}",
+            machine.name
+        );
+        std::thread::sleep(LOOK);
+    }
+    local::power_off(machine)
+}
