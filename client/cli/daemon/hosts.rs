@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use berth_cluster::{Advertised, Cluster, ClusterSettings, StoreHalf, StoreRole, SwarmAnswer};
@@ -10,6 +11,7 @@ use berth_docker_api::{ApiConfig, Hosts, HostsAnswer};
 use berth_engine::{StartGate, Verdict};
 use berth_node::{HostPage, HostPages};
 use berth_sdk::EtcdClient;
+use tokio::sync::watch;
 
 use crate::args::DevArgs;
 use crate::daemon::announcing::Announcing;
@@ -72,7 +74,7 @@ impl HostStore {
             labels,
             facts: berth_docker_api::host_facts().await,
             bridge: args.engine.bridge.clone(),
-            replace_member_after: std::time::Duration::from_secs(args.replace_member_after),
+            replace_member_after: Duration::from_secs(args.replace_member_after),
         };
         let store = Arc::clone(&half) as Arc<dyn StoreHalf>;
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
@@ -150,6 +152,14 @@ impl StartGate for ClusterApi {
 
     fn passed(&self, id: &str) {
         self.0.passed(id);
+    }
+
+    fn deadline(&self, id: &str) -> Option<Duration> {
+        self.0.deadline(id)
+    }
+
+    fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+        self.0.deadlines()
     }
 }
 

@@ -19,7 +19,7 @@ mod verify;
 pub use accept::{NoTls, await_hello, shake};
 pub use end::CertificateEnd;
 pub use files::{FileError, MAX_FILE_BYTES, NamedFileError, Pem};
-pub use names::{Alternatives, alternatives, common_name, is_for, validity};
+pub use names::{Alternatives, alternatives, common_name, is_for, public_key, validity};
 pub use provider::provider;
 pub use reload::{Reload, Stamp, stamps};
 pub use shown::{Shown, ShownError};

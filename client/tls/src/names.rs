@@ -33,6 +33,12 @@ pub fn validity(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     Some(seconds(validity.not_before.timestamp())..seconds(validity.not_after.timestamp()).saturating_add(1))
 }
 
+/// The public key of a certificate, with the name of its algorithm (`SubjectPublicKeyInfo`).
+#[must_use]
+pub fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    Some(parse(certificate)?.public_key().raw.to_vec())
+}
+
 /// The common name of the subject; none if there is no single one that is text.
 #[must_use]
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {

@@ -19,6 +19,8 @@ const PATIENCE: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(crate) struct Wish {
     pub(crate) restarts: bool,
+    /// It must never run twice.
+    pub(crate) is_single: bool,
     /// The value of the label `disk` that its host must have.
     pub(crate) disk: Option<&'static str>,
     /// No other container with this mark may be on its host.
@@ -103,6 +105,7 @@ impl World {
         let id = format!("c{number}");
         let mut wish = Wish {
             restarts: self.percent(80),
+            is_single: number % 3 == 1,
             asked: host,
             since: self.now,
             ..Wish::default()

@@ -39,8 +39,7 @@ impl World {
             !process.tasks.contains_key(id) && !is_early
         });
         for id in started {
-            self.hosts[host].waiting.remove(&id);
-            self.hosts[host].running.insert(id);
+            self.launch(host, &id);
         }
         for (id, step) in steps {
             let container = state.containers.get(&id).cloned().unwrap_or_default();
@@ -156,11 +155,10 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, host: usize, id: &str) -> bool {
-        let Some(facts) = self.facts(host, id) else {
+        if self.facts(host, id).is_none() || !self.launch(host, id) {
             return false;
-        };
-        facts.activity = Activity::Running;
-        self.hosts[host].running.insert(id.to_owned());
+        }
+        self.facts(host, id).expect("a copy").activity = Activity::Running;
         self.judge(self.check_ports(host, id));
         true
     }
@@ -176,15 +174,21 @@ impl World {
         }
     }
 
-    /// All containers of a host end. Those with a restart policy are about to be started again.
+    /// The program of a container is killed. With a restart policy it is about to be started again.
+    pub(crate) fn end_program(&mut self, host: usize, id: String) {
+        if self.wishes[&id].restarts {
+            self.hosts[host].running.remove(&id);
+            self.hosts[host].waiting.insert(id);
+        } else {
+            self.stop(host, &id);
+        }
+    }
+
+    /// All containers of a host end.
     pub(crate) fn power_off(&mut self, host: usize) {
         self.end_process(host);
         for id in std::mem::take(&mut self.hosts[host].running) {
-            if self.wishes[&id].restarts {
-                self.hosts[host].waiting.insert(id);
-            } else {
-                self.stop(host, &id);
-            }
+            self.end_program(host, id);
         }
     }
 
@@ -195,7 +199,9 @@ impl World {
             return;
         }
         for id in bound_on(&machine.remembered, &machine.document.id) {
-            machine.running.extend(machine.waiting.take(id));
+            if !self.wishes[id].is_single {
+                machine.running.extend(machine.waiting.take(id));
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ const MOST_PARTS: usize = 100;
 /// An invariant that broke.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Its number, from 1 to 8.
+    /// Its number, from 1 to 9.
     pub invariant: u8,
     /// The simulator's time, in milliseconds.
     pub time: u64,

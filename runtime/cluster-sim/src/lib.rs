@@ -10,6 +10,7 @@ mod clients;
 mod engine;
 mod final_checks;
 mod invariants;
+mod keeper;
 mod keyspace;
 mod nemesis;
 mod network;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::State;
+use berth_scheduler::{LeaseWrite, State};
 use berth_store::Kind;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
@@ -19,8 +19,8 @@ pub(crate) enum Purpose {
     Scheduler,
     /// The agent, about this container.
     Agent(String),
-    /// The renewal of the host's lease.
-    Renewal,
+    /// A write that takes or renews the host's lease.
+    Lease(LeaseWrite),
     /// The renewal of the announcer's.
     AnnouncerRenewal,
     AnnouncerLease,

@@ -1,11 +1,11 @@
-//! Planted faults: conditions that are taken out of transactions on their way, so that the product needs no hook for them.
+//! Planted faults: conditions that are taken out of transactions on their way, and models that lie, so that the product needs no hook.
 
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::Transaction;
 
 use crate::network::Purpose;
 
-/// Which conditions the store is not told of.
+/// Which conditions the store is not told of, or what else is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plant {
     /// The scheduler's, on the key `scheduler`.
@@ -26,11 +26,15 @@ pub enum Plant {
     Eviction,
     /// The scheduler's, on what an operator has said about a host.
     Settings,
+    /// The keeper kills no container at its deadline.
+    Keeper,
+    /// A host that takes its lease again believes a state from before that.
+    Tenure,
 }
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Term,
         Self::Place,
         Self::Fence,
@@ -40,6 +44,8 @@ impl Plant {
         Self::Report,
         Self::Eviction,
         Self::Settings,
+        Self::Keeper,
+        Self::Tenure,
     ];
 
     pub(crate) fn strip(self, purpose: &Purpose, transaction: &Transaction) -> Transaction {
@@ -60,6 +66,7 @@ impl Plant {
                 Self::Report => path.ends_with("/report"),
                 Self::Eviction => is_agent && path.starts_with("/evictions/"),
                 Self::Settings => path.starts_with("/settings/"),
+                Self::Keeper | Self::Tenure => false,
             }
         });
         stripped

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use berth_scheduler::{AWAY, Scheduler, State, keys};
+use berth_scheduler::{AWAY, Scheduler, State, Tenure, keys};
 use berth_wire::cluster::HostStatus;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
@@ -14,7 +14,7 @@ use crate::network::{Answer, Body, Purpose};
 use crate::world::{Wake, World};
 
 /// Seconds of a lease, and of one that says [`AWAY`].
-const LEASE: u64 = 9;
+pub(crate) const LEASE: u64 = 9;
 const AWAY_LEASE: u64 = 60;
 /// Milliseconds between two renewals.
 const RENEWAL: u64 = 3_000;
@@ -32,6 +32,7 @@ pub(crate) struct Process {
     /// The times at which it will look anyway.
     looks: BTreeSet<u64>,
     scheduler: Scheduler,
+    pub(crate) tenure: Tenure,
     /// Transactions of the scheduler without an answer.
     open: usize,
     /// The index that the state must have before the next round.
@@ -88,6 +89,7 @@ impl World {
             number,
             scheduler: Scheduler::new(&machine.document.id, &lease),
             lease,
+            tenure: Tenure::default(),
             state: Rc::default(),
             seen: None,
             is_notified: false,
@@ -126,12 +128,40 @@ impl World {
 
     pub(crate) fn set_lease(&mut self, host: usize, is_away: bool) {
         let key = keys::of("leases", &self.hosts[host].document.id);
-        let write = if is_away {
-            set_for(key, AWAY, AWAY_LEASE)
+        if is_away {
+            return self.write(
+                host,
+                Purpose::Other,
+                plainly(vec![set_for(key, AWAY, AWAY_LEASE)]),
+            );
+        }
+        let now = self.clock(host);
+        let process = self.process(host);
+        process.tenure.lose();
+        let purpose = Purpose::Lease(process.tenure.begin(&process.state, now));
+        let write = set_for(key, &process.lease, LEASE);
+        self.write(host, purpose, plainly(vec![write]));
+    }
+
+    fn renew_lease(&mut self, host: usize) {
+        let (key, now) = (
+            keys::of("leases", &self.hosts[host].document.id),
+            self.clock(host),
+        );
+        let process = self.process(host);
+        let (write, lease) = (process.tenure.begin(&process.state, now), process.lease.clone());
+        let body = if write.is_visible {
+            Body::Transaction(plainly(vec![Write::Set(SetWrite {
+                key,
+                value: lease.clone(),
+                ttl: Some(LEASE),
+                prev_value: Some(lease),
+                ..SetWrite::default()
+            })]))
         } else {
-            set_for(key, &self.process(host).lease, LEASE)
+            Body::Renewal(key, lease, LEASE)
         };
-        self.write(host, Purpose::Other, plainly(vec![write]));
+        self.send(host, Purpose::Lease(write), body);
     }
 
     pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: Wake) {
@@ -148,9 +178,7 @@ impl World {
         }
         match wake {
             Wake::Renew => {
-                let key = keys::of("leases", &machine.document.id);
-                let lease = self.process(host).lease.clone();
-                self.send(host, Purpose::Renewal, Body::Renewal(key, lease, LEASE));
+                self.renew_lease(host);
                 self.wake(host, RENEWAL, Wake::Renew);
                 self.publish(host);
                 self.notify(host);
@@ -169,11 +197,15 @@ impl World {
         match purpose {
             Purpose::Scheduler => self.hear_as_scheduler(host, answer),
             Purpose::Agent(id) => self.hear_as_agent(host, id, answer),
-            Purpose::Renewal if answer == Answer::Refused => self.set_lease(host, false),
+            Purpose::Lease(write) => match answer {
+                Answer::Applied(index, _) => self.confirm_lease(host, write, index),
+                Answer::Refused => self.set_lease(host, false),
+                Answer::Unknown => {}
+            },
             Purpose::AnnouncerRenewal | Purpose::AnnouncerLease | Purpose::Announcer => {
                 self.hear_as_announcer(host, &purpose, answer);
             }
-            Purpose::Renewal | Purpose::Other => {}
+            Purpose::Other => {}
         }
     }
 

@@ -18,7 +18,7 @@ pub struct Options {
     pub seed: u64,
     /// 1,000 hosts, and not 3 to 12.
     pub is_large: bool,
-    /// Conditions that the store is not told of.
+    /// A planted fault.
     pub plant: Option<Plant>,
     /// Whether [`Outcome::trace`] is written.
     pub is_traced: bool,

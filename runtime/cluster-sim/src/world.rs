@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use berth_scheduler::{Local, State};
 use berth_wire::cluster::HostDocument;
@@ -33,6 +34,8 @@ pub(crate) struct Host {
     pub(crate) running: BTreeSet<String>,
     /// Those that start again after a reboot, when the cluster agrees.
     pub(crate) waiting: BTreeSet<String>,
+    /// When its keeper kills the containers that must never run twice, by its own clock.
+    pub(crate) deadlines: BTreeMap<String, Duration>,
     /// The state that its last process had, for what is bound.
     pub(crate) remembered: Rc<State>,
     /// It never comes back.
@@ -66,6 +69,8 @@ pub(crate) enum Event {
     Wake(usize, u64, Wake),
     Arrive(Rc<Message>, bool),
     Boot(usize),
+    /// The keeper of a host looks at its deadlines.
+    Deadline(usize),
     Load,
     Poll(String),
     Fault,
@@ -204,6 +209,7 @@ impl World {
                 Event::Wake(host, number, wake) => self.deliver(host, number, wake),
                 Event::Arrive(message, is_answered) => self.arrive(&message, is_answered),
                 Event::Boot(host) => self.start_process(host),
+                Event::Deadline(host) => self.kill_overdue(host),
                 Event::Load => self.load(),
                 Event::Poll(id) => self.poll(&id),
                 Event::Backup => self.back_up_or_restore(),

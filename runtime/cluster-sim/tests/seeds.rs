@@ -76,6 +76,7 @@ fn small_clusters_keep_the_invariants() {
         "orders",
         "restored backups",
         "hosts removed",
+        "kills at a deadline",
     ] {
         assert!(counts.contains_key(what), "the seeds had no {what}");
     }

@@ -37,18 +37,25 @@ const LONGEST: usize = 1 << 20;
 const MOST_LISTED: usize = 1_000;
 
 /// Holds the lease of a host for as long as it runs.
-pub(crate) async fn hold_lease(store: EtcdClient, id: String, word: String) {
-    let key = key("leases", &id);
+pub(crate) async fn hold_lease(store: EtcdClient, host: Arc<Active>) {
+    let (id, word) = (&host.id, &host.lease);
+    let key = key("leases", id);
     let (mut is_held, mut suspected) = (false, None::<Instant>);
     loop {
+        if !is_held {
+            host.singles.lose();
+        }
+        let write = host.begin_lease_write();
         let options = SetOptions {
             ttl: Some(LEASE),
-            refresh: is_held,
+            refresh: !write.is_visible,
             prev_value: is_held.then(|| word.clone()),
             ..SetOptions::default()
         };
-        match store.set(&key, &word, &options).await {
-            Ok(_) => {
+        match store.set(&key, word, &options).await {
+            Ok(answer) => {
+                host.confirm_lease_write(write, LEASE, answer.event.node.modified_index)
+                    .await;
                 is_held = true;
                 sleep(until_renewal()).await;
             }
@@ -89,8 +96,15 @@ pub(crate) async fn step_away(host: &Active) {
         prev_value: Some(host.lease.clone()),
         ..SetOptions::default()
     };
-    if let Err(error) = host.writer.set(&key("leases", &host.id), AWAY, &options).await {
-        tracing::debug!(error = error.chain(), "the host's lease was not stretched");
+    let mut write = host.begin_lease_write();
+    write.is_visible = false;
+    match host.writer.set(&key("leases", &host.id), AWAY, &options).await {
+        // The next process may shorten the lease to the usual time.
+        Ok(answer) => {
+            host.confirm_lease_write(write, LEASE, answer.event.node.modified_index)
+                .await
+        }
+        Err(error) => tracing::debug!(error = error.chain(), "the host's lease was not stretched"),
     }
 }
 

@@ -17,8 +17,9 @@ const BEFORE: Duration = Duration::from_secs(3600);
 /// How long a host's certificate holds, and how long before its end a new one is asked for.
 const HOLDS: Duration = Duration::from_secs(30 * 86_400);
 pub(crate) const RENEWED_BEFORE: Duration = Duration::from_secs(10 * 86_400);
-/// How long the authority does.
+/// The same for the authority's.
 const AUTHORITY_HOLDS: Duration = Duration::from_secs(3650 * 86_400);
+pub(crate) const AUTHORITY_RENEWED_BEFORE: Duration = Duration::from_secs(1825 * 86_400);
 
 /// A certificate and its private key, in PEM.
 #[derive(Debug, Clone)]
@@ -40,15 +41,20 @@ fn valid_for(params: &mut CertificateParams, time: Duration) {
 
 /// Makes an authority.
 pub(crate) fn create() -> Result<Pair, Refusal> {
+    certify(&KeyPair::generate().map_err(|error| failed(&error))?)
+}
+
+fn certify(key: &KeyPair) -> Result<Pair, Refusal> {
     let mut params = CertificateParams::default();
     valid_for(&mut params, AUTHORITY_HOLDS);
+    // It vouches for what its key has signed before, and a member whose clock is years ahead locks nobody out.
+    params.not_before = date_time_ymd(2000, 1, 1);
     params
         .distinguished_name
         .push(DnType::CommonName, "berth cluster");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-    let key = KeyPair::generate().map_err(|error| failed(&error))?;
-    let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
+    let certificate = params.self_signed(key).map_err(|error| failed(&error))?;
     Ok(Pair {
         certificate: certificate.pem(),
         key: key.serialize_pem(),
@@ -62,6 +68,13 @@ pub(crate) fn new_key() -> Result<(String, String), Refusal> {
 }
 
 impl Pair {
+    /// A certificate for the same authority that ends later. With the same name and key, a host that has missed it still believes
+    /// the others, and they believe that host.
+    pub(crate) fn renewed(&self) -> Result<String, Refusal> {
+        let key = KeyPair::from_pem(&self.key).map_err(|error| failed(&error))?;
+        Ok(certify(&key)?.certificate)
+    }
+
     /// A certificate for a host, followed by that of this authority.
     pub(crate) fn sign(&self, host: &str, public_key: &str) -> Result<String, Refusal> {
         let made = || {

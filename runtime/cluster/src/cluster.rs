@@ -36,12 +36,14 @@ use crate::own_host::{Folder, OwnHost};
 use crate::refusal::Refusal;
 use crate::relay::Relay;
 use crate::roles::{Advertised, StoreHalf};
+use crate::singles::{Deadlines, Singles};
 use crate::state::{View, follow};
 use crate::ways::Ways;
 
 mod change;
 mod member;
 mod place;
+mod renewal;
 mod upkeep;
 
 pub use member::role_of;
@@ -89,6 +91,7 @@ pub(crate) struct Active {
     /// The engine's own socket.
     pub(crate) engine: PathBuf,
     pub(crate) records: Records,
+    pub(crate) singles: Singles,
     /// See [`Fencing::registered`].
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
     pub(crate) kept: KeptConnections,
@@ -203,6 +206,7 @@ pub struct Cluster {
     running: Mutex<Option<Running>>,
     /// See [`crate::MemberSettings::odd_voters`].
     odd_voters: Arc<AtomicBool>,
+    deadlines: watch::Sender<Deadlines>,
     this: Weak<Cluster>,
 }
 
@@ -223,6 +227,7 @@ impl Cluster {
             changing: tokio::sync::Mutex::default(),
             running: Mutex::default(),
             odd_voters,
+            deadlines: watch::Sender::default(),
             this: this.clone(),
         })
     }
@@ -259,12 +264,23 @@ impl Cluster {
         let record = active.records.get(id)?;
         active.records.starting().insert(id.to_owned());
         let id = id.to_owned();
-        (!record.is_bound).then_some(async move {
-            tracing::info!(container = id, "the container starts when the cluster has said that it has not moved");
+        (!record.is_bound || record.request.is_single()).then_some(async move {
+            tracing::info!(
+                container = id,
+                "the container starts when the cluster has said that it has not moved"
+            );
             let mut fences = active.records.fences();
-            tokio::select! {
+            let allowed = async {
+                let placed = active.until(Duration::MAX, |view| {
+                    may_run(view, active.agent(), &id, record.generation).then_some(())
+                });
                 // A host that has left its cluster keeps its containers.
-                _ = active.until(Duration::MAX, |view| may_run(view, active.agent(), &id, record.generation).then_some(())) => true,
+                if placed.await.is_some() {
+                    active.has_time(&id).await;
+                }
+            };
+            tokio::select! {
+                () = allowed => true,
                 _ = fences.wait_for(|fences| !fences.contains_key(&id)) => false,
             }
         })
@@ -278,6 +294,18 @@ impl Cluster {
         {
             active.news.of_container(id);
         }
+    }
+
+    /// For a container that must never run twice, the time since the boot at which it has to be killed.
+    #[must_use]
+    pub fn deadline(&self, id: &str) -> Option<Duration> {
+        self.active()?.deadline(id)
+    }
+
+    /// The same of all such containers, after each renewal of the host's lease. There is none after the host has left.
+    #[must_use]
+    pub fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+        self.deadlines.subscribe()
     }
 
     /// Goes on as the host that this one was. Its store has its role already.
@@ -317,8 +345,7 @@ impl Cluster {
         let mut agents = JoinSet::new();
         agents.spawn(hold_lease(
             active.store.clone().with_limit(LONGEST_WRITE),
-            active.id.clone(),
-            active.lease.clone(),
+            Arc::clone(active),
         ));
         agents.spawn(listen_to_engine(Arc::clone(active)));
         agents.spawn(tell_status(Arc::clone(active)));
@@ -357,6 +384,7 @@ impl Cluster {
             lease: random_word()?,
             engine: self.settings.engine.clone(),
             records: Records::open(&self.folder, &own.id)?,
+            singles: Singles::new(self.deadlines.clone()),
             registered: watch::Sender::default(),
             kept: KeptConnections::default(),
             news: News::default(),

@@ -33,6 +33,7 @@ mod refusal;
 mod relay;
 mod roles;
 mod schedule;
+mod singles;
 mod state;
 mod steering;
 mod swarm;

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use berth_tls::{Authorities, Clients, Pem, Servers, Shown, validity};
+use berth_tls::{Authorities, Clients, Pem, Servers, Shown, public_key, validity};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -131,6 +131,23 @@ impl Ways {
         config.alpn_protocols = vec![purpose.protocol().to_vec()];
         connect(place, config).await
     }
+
+    /// Calls a host for a new certificate. `authority` may have ended: any certificate with its key is as good.
+    pub(crate) async fn call_to_renew(
+        &self,
+        place: &str,
+        authority: &CertificateDer<'_>,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let mut config = self.current().client.clone();
+        let pinned = Pinned {
+            pin: Pin::Key(public_key(authority).ok_or(io::ErrorKind::InvalidData)?),
+            provider: Arc::clone(config.crypto_provider()),
+        };
+        config.dangerous().set_certificate_verifier(Arc::new(pinned));
+        config.resumption = Resumption::disabled();
+        config.alpn_protocols = vec![Purpose::Joining.protocol().to_vec()];
+        connect(place, config).await
+    }
 }
 
 async fn connect(place: &str, config: ClientConfig) -> io::Result<TlsStream<TcpStream>> {
@@ -187,7 +204,7 @@ fn read(folder: &Folder) -> Result<Current, Refusal> {
 pub(crate) async fn call_stranger(place: &str, fingerprint: [u8; 32]) -> io::Result<TlsStream<TcpStream>> {
     let provider = Arc::new(berth_tls::provider());
     let pinned = Pinned {
-        fingerprint,
+        pin: Pin::Fingerprint(fingerprint),
         provider: Arc::clone(&provider),
     };
     let mut config = ClientConfig::builder_with_provider(provider)
@@ -268,10 +285,19 @@ fn within(shown: &CertificateDer<'_>) -> Result<UnixTime, Error> {
     Ok(UnixTime::since_unix_epoch(Duration::from_secs(valid.start)))
 }
 
-/// Looks at a host of a cluster of which only the authority's fingerprint is known.
+/// What is known of an authority.
+#[derive(Debug)]
+enum Pin {
+    /// The SHA-256 of its certificate.
+    Fingerprint([u8; 32]),
+    /// Its public key.
+    Key(Vec<u8>),
+}
+
+/// Looks at a host that shows the certificate of its authority, which is not known here.
 #[derive(Debug)]
 struct Pinned {
-    fingerprint: [u8; 32],
+    pin: Pin,
     provider: Arc<rustls::crypto::CryptoProvider>,
 }
 
@@ -288,13 +314,19 @@ impl ServerCertVerifier for Pinned {
         between: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let mut all = between.iter();
-        let known = all.find(|certificate| <[u8; 32]>::from(Sha256::digest(certificate)) == self.fingerprint);
+        let (known, time) = match &self.pin {
+            Pin::Fingerprint(sum) => (
+                all.find(|one| <[u8; 32]>::from(Sha256::digest(one)) == *sum),
+                within(shown)?,
+            ),
+            Pin::Key(key) => (all.find(|one| public_key(one).as_ref() == Some(key)), now),
+        };
         let known = known.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned();
         self.servers(vec![known])
-            .verify_server_cert(shown, &[], name, ocsp, within(shown)?)
+            .verify_server_cert(shown, &[], name, ocsp, time)
     }
 
     fn verify_tls12_signature(

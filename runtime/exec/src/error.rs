@@ -51,6 +51,11 @@ pub enum ExecError {
         /// The socket.
         path: PathBuf,
     },
+    /// The keeper is older than the deadlines of containers.
+    #[error(
+        "the keeper of this host is of an earlier build, and cannot kill the container in time: stop berth with all its containers once"
+    )]
+    KeeperWithoutDeadlines,
     /// A keeper of another release runs, and holds containers.
     #[error("the keeper that runs speaks protocol {found}, not {wanted}")]
     KeeperVersion {

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::protocol::{Ended, Failure, Known, Message};
 use crate::reexec;
@@ -132,6 +133,12 @@ fn set_up() -> Result<Keeper, Errno> {
     })
 }
 
+/// The clock of the containers' deadlines. It goes on while the host is suspended.
+#[must_use]
+pub fn since_boot() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or(Duration::MAX)
+}
+
 /// Takes all that is allowed for itself; containers get what there was before.
 fn many_files() -> (u64, u64) {
     let before = getrlimit(Resource::Nofile);
@@ -196,6 +203,12 @@ impl Keeper {
             if let Phase::Starting { deadline, .. } = &container.phase {
                 timed = true;
                 if now >= *deadline {
+                    container.kill();
+                }
+            }
+            if let Some(deadline) = container.runs_until.filter(|_| container.lives()) {
+                timed = true;
+                if since_boot() >= deadline {
                     container.kill();
                 }
             }

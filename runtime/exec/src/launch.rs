@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use berth_plan::{Plan, StageStep};
 use rustix::fs::MemfdFlags;
@@ -274,6 +274,20 @@ impl Launcher {
         root: Root,
         network: Option<NewNetwork>,
     ) -> Result<Started, LaunchError> {
+        self.start_until(plan, root, network, None)
+    }
+
+    /// The same for a container that the keeper kills at a time of [`crate::keeper::since_boot`], whatever becomes of this process.
+    ///
+    /// # Errors
+    /// Also when that time has passed, or the keeper is of a build without deadlines.
+    pub fn start_until(
+        &self,
+        plan: &Plan,
+        root: Root,
+        network: Option<NewNetwork>,
+        deadline: Option<Duration>,
+    ) -> Result<Started, LaunchError> {
         if plan.id.len() > MAX_ID {
             return Err(LaunchError::Malformed {
                 step: "the plan".to_owned(),
@@ -288,7 +302,7 @@ impl Launcher {
             services,
         } = self.prepare_host(plan, network)?;
         self.forget_old_flows(rollback::addresses(&plan.host));
-        let started = self.hand_over(plan, Some(&root), network.as_ref(), users.as_ref());
+        let started = self.hand_over(plan, Some(&root), network.as_ref(), users.as_ref(), deadline);
         drop((network, users));
         drop(root);
         if let Ok(started) = &started {
@@ -339,7 +353,7 @@ impl Launcher {
     /// The step that failed, by name, and why; [`ExecError::NotRunning`] without a running container.
     pub fn add(&self, plan: &Plan) -> Result<Started, LaunchError> {
         checked(&plan.id)?;
-        self.hand_over(plan, None, None, None)
+        self.hand_over(plan, None, None, None, None)
     }
 
     fn undo(&self, plan: &Plan, count: usize) {
@@ -355,6 +369,7 @@ impl Launcher {
         root: Option<&Root>,
         network: Option<&OwnedFd>,
         users: Option<&OwnedFd>,
+        deadline: Option<Duration>,
     ) -> Result<Started, LaunchError> {
         let written = written(plan)?;
         let mut descriptors = vec![written.as_fd()];
@@ -362,8 +377,13 @@ impl Launcher {
         descriptors.extend(network.map(AsFd::as_fd));
         descriptors.extend(users.map(AsFd::as_fd));
         let connection = self.connection()?;
+        let ask = match deadline {
+            None => Ask::Start,
+            Some(deadline) if connection.keeps_deadlines => Ask::StartUntil { deadline },
+            Some(_) => return Err(ExecError::KeeperWithoutDeadlines.into()),
+        };
         connection.expect(&plan.id);
-        let answer = connection.ask(Ask::Start, &descriptors);
+        let answer = connection.ask(ask, &descriptors);
         let failed = match answer {
             Ok((Response::Started { pid, at }, _)) => {
                 return Ok(Started {
@@ -388,6 +408,18 @@ impl Launcher {
         };
         connection.unexpect(&plan.id);
         Err(failed)
+    }
+
+    /// Gives a container of [`Launcher::start_until`] a later deadline, or none. An earlier one has no effect.
+    ///
+    /// # Errors
+    /// When the keeper cannot be reached.
+    pub fn postpone(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
+        let (id, connection) = (checked(id)?, self.connection()?);
+        if !connection.keeps_deadlines {
+            return Ok(());
+        }
+        connection.send(Ask::Postpone { id, deadline })
     }
 
     /// Sends a signal to the container's first process.

@@ -1,5 +1,7 @@
 //! What travels between daemon and keeper, and from a stage to its keeper. Pure: bytes in, values out.
 
+use std::time::Duration;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -29,10 +31,22 @@ pub(crate) enum Ask {
     /// The first message: [`Message::Known`] for each container comes before the answer.
     Hello {
         version: u32,
+        /// The daemon knows [`Message::KeepsDeadlines`]; earlier ones of protocol 2 do not say so.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        deadlines: bool,
     },
     /// With descriptors: the plan, the root unless the plan enters a container, and the network namespace if there is
     /// one, and the user namespace that it belongs to.
     Start,
+    /// The same for a container that is killed at this time since the boot.
+    StartUntil {
+        deadline: Duration,
+    },
+    /// Gives such a container more time; all time without a deadline.
+    Postpone {
+        id: String,
+        deadline: Option<Duration>,
+    },
     Signal {
         id: String,
         signal: i32,
@@ -73,6 +87,8 @@ pub(crate) enum Message {
         answer: Response,
     },
     Known(Known),
+    /// Part of the greeting: the keeper knows [`Ask::StartUntil`] and [`Ask::Postpone`]. An earlier one would hang up on them.
+    KeepsDeadlines,
     Exited {
         id: String,
         exit: Ended,

@@ -12,6 +12,7 @@
 //! | `evictions/HOST.ID` | a copy that has to go | the scheduler, or the agent that replaces the copy |
 //! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
 //! | `machines/NAME` | how `berth machine` has set a host up | the host that was asked |
+//! | `authority/certificate` | that of the cluster's authority | a host with a member |
 //! | `names/NAME` | a name that a `rename` is about to give | the host that was asked |
 
 use berth_wire::cluster::DIRECTORY;

@@ -25,6 +25,7 @@ mod reconcile;
 mod rule;
 mod scheduler;
 mod state;
+mod tenure;
 mod writes;
 
 #[cfg(test)]
@@ -42,4 +43,5 @@ pub use reconcile::{Agent, Local, LocalCopy, Step, is_superseded, may_run};
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
 pub use state::{Container, State, Stored};
+pub use tenure::{LeaseWrite, SINGLE_LABEL, Tenure};
 pub use writes::{fence, order, release, retire, submit, withdraw};

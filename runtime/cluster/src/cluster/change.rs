@@ -141,6 +141,7 @@ impl Cluster {
     async fn fall_back(&self, keeps: bool) {
         self.stop_relay().await;
         *self.running() = None;
+        self.deadlines.send_modify(BTreeMap::clear);
         for failed in [
             self.folder.remove(),
             self.half.change(StoreRole::Alone(keeps)).await,

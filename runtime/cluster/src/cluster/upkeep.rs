@@ -10,26 +10,22 @@ use berth_wire::cluster::{HOSTS_KEY, HostDocument};
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 use tokio::time::{sleep, timeout};
 
 use super::place::{is_own, own_address};
+use super::renewal::{agree_on_authority, renew};
 use super::{Active, Cluster};
 use crate::agent::write_host;
-use crate::authority::{RENEWED_BEFORE, new_key};
-use crate::exchange::{Answer, consult, send};
-use crate::join::{Granted, RENEW, Renewal};
-use crate::own_host::IDENTITY;
+use crate::exchange::{Answer, send};
 use crate::refusal::Refusal;
 use crate::roles::StoreRole;
-use crate::ways::{Purpose, holds_for};
+use crate::ways::Purpose;
 
 /// How often everything is looked at without a change.
 const LOOK: Duration = Duration::from_secs(3);
 /// A burst of changes is looked at once.
 const QUIET: Duration = Duration::from_millis(500);
-/// Longest wait for a new certificate.
+/// Longest wait for the store of another host.
 const ANSWER: Duration = Duration::from_secs(10);
 
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -47,7 +43,7 @@ enum Address {
 /// Sees to it until the host leaves.
 pub(super) async fn run(cluster: Weak<Cluster>, active: Arc<Active>) {
     let mut view = active.view.clone();
-    let mut address = Address::Kept;
+    let (mut address, mut is_agreed) = (Address::Kept, false);
     loop {
         drop(timeout(LOOK, view.changed()).await);
         sleep(QUIET).await;
@@ -55,7 +51,8 @@ pub(super) async fn run(cluster: Weak<Cluster>, active: Arc<Active>) {
         for done in [
             cluster.follow_members(&active),
             cluster.follow_address(&active, &mut address).await,
-            renew(&active).await,
+            renew(&active, &mut is_agreed).await,
+            agree_on_authority(&active, &mut is_agreed).await,
             tell(&active).await,
             cluster.take_role(&active).await,
         ] {
@@ -199,32 +196,4 @@ async fn tell_others(
         }
     }
     Err(last)
-}
-
-/// Gets a new certificate in time, and also when the host was away for longer than the old one held.
-async fn renew(active: &Active) -> Result<(), Refusal> {
-    let shown = active.folder.read(IDENTITY)?;
-    let shown = CertificateDer::from_pem_slice(shown.as_bytes());
-    let shown = shown.map_err(|error| Refusal::failed("reading this host's certificate", &error))?;
-    if holds_for(&shown).is_some_and(|rest| rest > RENEWED_BEFORE) {
-        return Ok(());
-    }
-    let own = active.own();
-    let mut places = own.entrances.clone();
-    if own.is_member {
-        places.push(crate::state::place(&own.address, own.port));
-    }
-    for place in places {
-        let Ok(stream) = active.ways.call(&place, Purpose::Joining).await else {
-            continue;
-        };
-        let (key, public_key) = new_key()?;
-        let granted: Granted = consult(stream, RENEW, &Renewal { public_key }, ANSWER).await?;
-        active.folder.write(IDENTITY, &(key + &granted.text))?;
-        tracing::info!("this host has a new certificate");
-        return active.ways.reload();
-    }
-    Err(Refusal::unavailable(
-        "no host could be asked for a new certificate",
-    ))
 }

@@ -81,6 +81,13 @@ impl Records {
         self.all().keys().cloned().collect()
     }
 
+    /// Those that must never run twice.
+    pub(crate) fn singles(&self) -> BTreeSet<String> {
+        let all = self.all();
+        let singles = all.iter().filter(|(_, record)| record.request.is_single());
+        singles.map(|(id, _)| id.clone()).collect()
+    }
+
     pub(crate) fn get(&self, id: &str) -> Option<Record> {
         self.all().get(id).cloned()
     }

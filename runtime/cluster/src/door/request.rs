@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use berth_scheduler::{Request, Reschedule, Rule};
+use berth_scheduler::{Request, Reschedule, Rule, SINGLE_LABEL};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::{Value, json};
@@ -43,6 +43,12 @@ pub(super) fn understand(mut body: Value, read: &CreateRequest, name: &str) -> R
             )));
         }
     };
+    let single = read.config.labels.get(SINGLE_LABEL);
+    if let Some(other) = single.filter(|value| !matches!(value.as_str(), "true" | "false")) {
+        return Err(Refusal::wrong(format!(
+            "label {SINGLE_LABEL}={other:?}: write true or false"
+        )));
+    }
     let (service, slot) = service_and_slot(&read.config.labels);
     let mut request = Request {
         name: name.to_owned(),

@@ -1,5 +1,6 @@
 //! What takes time or touches the host: each action runs outside of the event loop and reports back to it.
 
+mod deadlines;
 mod disk;
 mod drain;
 mod exec;
@@ -47,6 +48,7 @@ use crate::model::error::Failure;
 use crate::model::inputs::{Ended, Input, Reply};
 use crate::model::lifecycle::Outcome;
 use crate::model::merge;
+use crate::model::start_gate::StartGate;
 
 pub(crate) use mounts::InitProgram;
 pub(crate) use ports::ChosenPorts;
@@ -71,6 +73,7 @@ pub(crate) struct Actions {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) launcher: Launcher,
+    pub(crate) gate: Option<Arc<dyn StartGate>>,
     pub(crate) images: ImageStore,
     /// Those of containers that have users of their own.
     pub(crate) users: Option<Users>,

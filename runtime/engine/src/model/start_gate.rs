@@ -1,7 +1,11 @@
-//! Containers that must not start with the engine before somebody else has agreed: another host may run them by now.
+//! Containers that run only while somebody else agrees: another host may run them by now.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::sync::watch;
 
 /// Whether a container may start after all.
 pub type Verdict = Pin<Box<dyn Future<Output = bool> + Send>>;
@@ -13,4 +17,10 @@ pub trait StartGate: Debug + Send + Sync {
 
     /// The engine has started it, or will not.
     fn passed(&self, id: &str);
+
+    /// For a container that must never run twice, the time since the boot at which it is killed. It does not start after that.
+    fn deadline(&self, id: &str) -> Option<Duration>;
+
+    /// The deadlines of all such containers, as they are postponed. One that leaves the list runs on without a deadline.
+    fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>>;
 }

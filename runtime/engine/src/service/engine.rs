@@ -100,6 +100,7 @@ impl Engine {
             .spawn(move || event_loop.run(queue))
             .map_err(EngineError::Thread)?;
         prepared.actions.sweep_volumes();
+        prepared.actions.follow_deadlines();
         tokio::spawn(remove_all(handle.clone(), prepared.to_remove));
         tokio::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));
         let handle = EngineHandle::new(
@@ -264,6 +265,7 @@ fn prepare(
     let actions = Actions {
         shared: Arc::new(Shared {
             launcher,
+            gate: config.gate.clone(),
             images,
             users,
             volumes,

@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use berth_plan::Stdin;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -115,6 +115,8 @@ pub(super) struct Container {
     pub(super) oom_counter: Option<PathBuf>,
     /// What the counter said at first.
     pub(super) oom_before: u64,
+    /// The time since the boot at which it is killed.
+    pub(super) runs_until: Option<Duration>,
 }
 
 impl Container {
@@ -153,6 +155,11 @@ impl Container {
 
     pub(super) fn kill(&self) {
         self.signal(SIGKILL);
+    }
+
+    /// A deadline never comes nearer, and none is set for a container that has started without one.
+    pub(super) fn postpone(&mut self, deadline: Option<Duration>) {
+        self.runs_until = self.runs_until.zip(deadline).map(|(old, new)| old.max(new));
     }
 
     /// Nobody hears the answer to its start any more. A container is taken back then, as whoever comes next will: what

@@ -88,9 +88,16 @@ impl Keeper {
         let Request { number, ask } = request;
         let greeted = self.daemon.as_ref().is_some_and(|daemon| daemon.greeted);
         match ask {
-            Ask::Hello { version } => self.greet(number, version),
+            Ask::Hello { version, deadlines } => self.greet(number, version, deadlines),
             _ if !greeted => self.lose_daemon(),
-            Ask::Start => self.start(number, descriptors),
+            Ask::Start => self.start(number, descriptors, None),
+            Ask::StartUntil { deadline } => self.start(number, descriptors, Some(deadline)),
+            Ask::Postpone { id, deadline } => {
+                if let Some(container) = self.containers.get_mut(&id) {
+                    container.postpone(deadline);
+                }
+                self.answer(number, Response::Done);
+            }
             Ask::Signal { id, signal } => {
                 let sent = self
                     .containers
@@ -135,8 +142,11 @@ impl Keeper {
         }
     }
 
-    fn greet(&mut self, number: u64, version: u32) {
+    fn greet(&mut self, number: u64, version: u32, deadlines: bool) {
         if version == VERSION {
+            if deadlines {
+                self.notify_daemon(&Message::KeepsDeadlines);
+            }
             for known in self.known() {
                 self.notify_daemon(&Message::Known(known));
             }

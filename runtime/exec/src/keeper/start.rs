@@ -13,10 +13,10 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, socketpair}
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, waitid};
 
-use super::Keeper;
 use super::container::{Container, Input, Output, Phase, Watched};
 use super::log_file::LogFile;
 use super::poller::{Poller, Source};
+use super::{Keeper, since_boot};
 use crate::channel::{self, Received};
 use crate::log::{self, Stream};
 use crate::prepare::{PlanInputs, Prepared, Refusal, own_namespaces, prepare};
@@ -38,14 +38,14 @@ const MESSAGES: usize = 32;
 pub(crate) const START_DEADLINE: Duration = Duration::from_secs(30);
 
 impl Keeper {
-    pub(super) fn start(&mut self, number: u64, descriptors: Vec<OwnedFd>) {
-        let result = read_plan(descriptors).and_then(|start| self.launch(number, start));
+    pub(super) fn start(&mut self, number: u64, descriptors: Vec<OwnedFd>, deadline: Option<Duration>) {
+        let result = read_plan(descriptors).and_then(|start| self.launch(number, start, deadline));
         if let Err(failure) = result {
             self.answer(number, Response::Failed(failure));
         }
     }
 
-    fn launch(&mut self, number: u64, start: Start) -> Result<(), Failure> {
+    fn launch(&mut self, number: u64, start: Start, deadline: Option<Duration>) -> Result<(), Failure> {
         let Start {
             plan,
             written,
@@ -55,6 +55,9 @@ impl Keeper {
             return Err(Failure::plan("the id is empty or too long"));
         }
         self.clear_away(&plan.id);
+        if deadline.is_some_and(|deadline| deadline <= since_boot()) {
+            return Err(Failure::plan("its deadline has passed"));
+        }
         if self.containers.contains_key(&plan.id) {
             return Err(Failure::plan("a container of this id is there already"));
         }
@@ -77,7 +80,8 @@ impl Keeper {
             .transpose()
             .map_err(|errno| keeper_failed(KeeperStep::Clone, errno))?;
         let prepared = prepare(&plan, given).map_err(refused)?;
-        let container = self.bear(number, &plan, prepared, anew)?;
+        let mut container = self.bear(number, &plan, prepared, anew)?;
+        container.runs_until = deadline;
         let id = plan.id;
         let waits = container.input.is_some();
         self.containers.insert(id.clone(), container);
@@ -180,6 +184,7 @@ impl Keeper {
             forgotten: false,
             oom_before: crate::reap::oom_kills(plan.oom_counter.as_deref()),
             oom_counter: plan.oom_counter.clone(),
+            runs_until: None,
         })
     }
 

@@ -37,6 +37,7 @@ pub(super) struct Connection {
     lost: AtomicBool,
     replaced: AtomicBool,
     closed: AtomicBool,
+    pub(super) keeps_deadlines: bool,
     /// Who waits for which answer. One slot each, so the reader never waits for them.
     pending: Mutex<BTreeMap<u64, SyncSender<ResponseWithDescriptor>>>,
     /// Containers whose end is still to be reported.
@@ -54,8 +55,16 @@ impl Connection {
         let failed = || ExecError::io("greeting the keeper");
         set_socket_timeout(&socket, Timeout::Send, Some(SOCKET_DEADLINE)).map_err(failed())?;
         set_socket_timeout(&socket, Timeout::Recv, Some(SOCKET_DEADLINE)).map_err(failed())?;
-        send(&socket, 0, Ask::Hello { version: VERSION }, &[])?;
-        let known = hear(&socket)?;
+        send(
+            &socket,
+            0,
+            Ask::Hello {
+                version: VERSION,
+                deadlines: true,
+            },
+            &[],
+        )?;
+        let (known, keeps_deadlines) = hear(&socket)?;
         set_socket_timeout(&socket, Timeout::Recv, None).map_err(failed())?;
         let running = known.iter().filter(|known| known.exit.is_none());
         let (end, ended) = sync_channel(0);
@@ -65,6 +74,7 @@ impl Connection {
             lost: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
+            keeps_deadlines,
             pending: Mutex::new(BTreeMap::new()),
             running: Mutex::new(running.map(|known| known.id.clone()).collect()),
             ended: Mutex::new(ended),
@@ -182,7 +192,7 @@ impl Connection {
                 });
             }
             Message::Replaced => self.replaced.store(true, Ordering::Release),
-            Message::Known(_) => {}
+            Message::Known(_) | Message::KeepsDeadlines => {}
         }
     }
 
@@ -213,10 +223,10 @@ fn send(socket: &OwnedFd, number: u64, ask: Ask, descriptors: &[BorrowedFd<'_>])
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
 }
 
-/// What the keeper says to a greeting.
-fn hear(socket: &OwnedFd) -> Result<Vec<Known>, ExecError> {
+/// What the keeper says to a greeting: its containers, and whether it keeps deadlines.
+fn hear(socket: &OwnedFd) -> Result<(Vec<Known>, bool), ExecError> {
     let mut buffer = vec![0; MAX_MESSAGE];
-    let mut known = Vec::new();
+    let (mut known, mut keeps_deadlines) = (Vec::new(), false);
     loop {
         let received = channel::receive(socket.as_fd(), &mut buffer, RecvFlags::empty());
         let (count, _) = received.map_err(|_| ExecError::KeeperGone)?;
@@ -225,10 +235,11 @@ fn hear(socket: &OwnedFd) -> Result<Vec<Known>, ExecError> {
         }
         match decode(&buffer[..count]) {
             Some(Message::Known(one)) => known.push(one),
+            Some(Message::KeepsDeadlines) => keeps_deadlines = true,
             Some(Message::Response {
                 answer: Response::Version(VERSION),
                 ..
-            }) => return Ok(known),
+            }) => return Ok((known, keeps_deadlines)),
             Some(Message::Response {
                 answer: Response::Version(found),
                 ..

@@ -14,8 +14,18 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T)
 fn messages_travel_unchanged() {
     let id = || "\"".repeat(MAX_ID);
     for ask in [
-        Ask::Hello { version: VERSION },
+        Ask::Hello {
+            version: VERSION,
+            deadlines: true,
+        },
         Ask::Start,
+        Ask::StartUntil {
+            deadline: std::time::Duration::MAX,
+        },
+        Ask::Postpone {
+            id: id(),
+            deadline: None,
+        },
         Ask::Signal { id: id(), signal: -1 },
         Ask::Forget { id: id() },
         Ask::Attach {
@@ -161,7 +171,10 @@ fn the_words_of_protocol_2() {
     }
     let asked = Request {
         number: 1,
-        ask: Ask::Hello { version: VERSION },
+        ask: Ask::Hello {
+            version: VERSION,
+            deadlines: false,
+        },
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
     assert_eq!(String::from_utf8(encode(&asked)).unwrap(), text);

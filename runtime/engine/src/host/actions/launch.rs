@@ -57,6 +57,7 @@ impl Actions {
 
     fn launch_blocking(&self, container: &Container) -> Result<(Launched, Recorded), LaunchFailure> {
         let shared = &self.shared;
+        let deadline = self.deadline(&container.id)?;
         let _under_way = shared.starts.begin();
         let directory = self.directory(&container.id);
         if let Some(target) = LogTarget::of(container) {
@@ -85,7 +86,8 @@ impl Actions {
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
         }
-        let started = shared.launcher.start(&plan, root, network).map_err(|error| {
+        let started = shared.launcher.start_until(&plan, root, network, deadline);
+        let started = started.map_err(|error| {
             shared.roots.close(&container.id);
             self.start_failure(error, container, &plan)
         })?;

@@ -1,0 +1,106 @@
+//! Containers that must never run twice: the keeper of a host kills each at its deadline, also without a process.
+
+use std::time::Duration;
+
+use berth_scheduler::{Agent, LeaseWrite};
+
+use crate::invariants::{Checked, require};
+use crate::plant::Plant;
+use crate::process::LEASE;
+use crate::world::{Event, World};
+
+/// Milliseconds between two looks of a keeper.
+const TICK: u64 = 50;
+
+impl World {
+    /// The clock of a host. That of every other one is 1 % slower than the store's.
+    pub(crate) fn clock(&self, host: usize) -> Duration {
+        Duration::from_micros(self.now * if host.is_multiple_of(2) { 990 } else { 1_000 })
+    }
+
+    fn is_single(&self, id: &str) -> bool {
+        self.wishes.get(id).is_some_and(|wish| wish.is_single)
+    }
+
+    /// What the process of a host knows of a container's deadline.
+    fn deadline(&mut self, host: usize, id: &str) -> Duration {
+        let machine = &mut self.hosts[host];
+        let (Some(process), Some(copy)) = (&mut machine.process, machine.local.copies.get(id)) else {
+            return Duration::ZERO;
+        };
+        let agent = Agent {
+            host: &machine.document.id,
+            lease: &process.lease,
+        };
+        process
+            .tenure
+            .deadline(&process.state, agent, id, copy.generation)
+    }
+
+    /// Runs the program of a container, unless its deadline has passed.
+    pub(crate) fn launch(&mut self, host: usize, id: &str) -> bool {
+        if self.is_single(id) {
+            let deadline = self.deadline(host, id);
+            if deadline <= self.clock(host) {
+                return false;
+            }
+            self.set_deadline(host, id, deadline);
+            self.judge(self.check_single(host, id));
+        }
+        self.hosts[host].waiting.remove(id);
+        self.hosts[host].running.insert(id.to_owned());
+        true
+    }
+
+    fn set_deadline(&mut self, host: usize, id: &str, deadline: Duration) {
+        let rest = deadline.saturating_sub(self.clock(host)).as_millis();
+        let known = self.hosts[host].deadlines.entry(id.to_owned()).or_default();
+        *known = deadline.max(*known);
+        let delay = u64::try_from(rest * 100 / 99).expect("a few seconds") + TICK;
+        self.after(delay, Event::Deadline(host));
+    }
+
+    pub(crate) fn confirm_lease(&mut self, host: usize, write: LeaseWrite, index: u64) {
+        let index = if self.plant == Some(Plant::Tenure) {
+            0
+        } else {
+            index
+        };
+        let (now, lease) = (self.clock(host), Duration::from_secs(LEASE));
+        self.process(host).tenure.confirm(write, lease, index, now);
+        let running = self.hosts[host].running.iter();
+        let singles: Vec<String> = running.filter(|id| self.is_single(id)).cloned().collect();
+        for id in singles {
+            let deadline = self.deadline(host, &id);
+            self.set_deadline(host, &id, deadline);
+        }
+        if !self.hosts[host].waiting.is_empty() {
+            self.look(host);
+        }
+    }
+
+    pub(crate) fn kill_overdue(&mut self, host: usize) {
+        if self.plant == Some(Plant::Keeper) {
+            return;
+        }
+        let (now, machine) = (self.clock(host), &self.hosts[host]);
+        let is_overdue = |id: &&String| machine.deadlines.get(*id).is_some_and(|end| *end <= now);
+        let overdue: Vec<String> = machine.running.iter().filter(is_overdue).cloned().collect();
+        for id in overdue {
+            self.tell("kills at a deadline", format_args!("h{host} {id}"));
+            self.end_program(host, id);
+            self.look_after(host, 1);
+        }
+    }
+
+    fn check_single(&self, host: usize, id: &str) -> Checked {
+        let other =
+            (0..self.hosts.len()).find(|other| *other != host && self.hosts[*other].running.contains(id));
+        require(self.is_restored() || other.is_none(), 9, || {
+            format!(
+                "h{host} starts {id}, which runs on h{}",
+                other.unwrap_or_default()
+            )
+        })
+    }
+}

@@ -1,0 +1,140 @@
+//! New certificates for this host and for the cluster's authority, in time and also after they have ended.
+//!
+//! The store needs valid certificates to find its majority, so [`renew`] does without it: a member signs its own, and a gateway asks
+//! a member. A token names the authority's certificate, so all hosts then take the one that the store has.
+
+use std::time::Duration;
+
+use berth_scheduler::keys;
+use berth_sdk::{GetOptions, SetOptions};
+use berth_tls::{public_key, validity};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use super::Active;
+use crate::agent::now;
+use crate::authority::{AUTHORITY_RENEWED_BEFORE, Pair, RENEWED_BEFORE, new_key};
+use crate::exchange::consult;
+use crate::join::{Granted, RENEW, Renewal};
+use crate::own_host::{AUTHORITY, AUTHORITY_KEY, IDENTITY};
+use crate::refusal::Refusal;
+use crate::ways::holds_for;
+
+/// Longest wait for a new certificate.
+const ANSWER: Duration = Duration::from_secs(10);
+
+const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+
+fn first(text: &str) -> Result<CertificateDer<'static>, Refusal> {
+    CertificateDer::from_pem_slice(text.as_bytes())
+        .map_err(|error| Refusal::failed("reading a certificate", &error))
+}
+
+fn lasts(text: &str, time: Duration) -> bool {
+    first(text).is_ok_and(|certificate| holds_for(&certificate).is_some_and(|rest| rest > time))
+}
+
+/// The authority, if this host has its key.
+fn own_authority(active: &Active) -> Option<Pair> {
+    Some(Pair {
+        key: active.folder.read(AUTHORITY_KEY).ok()?,
+        certificate: active.folder.read(AUTHORITY).ok()?,
+    })
+}
+
+/// Replaces the authority's certificate by another one for the same key.
+fn adopt(active: &Active, certificate: &str) -> Result<(), Refusal> {
+    if public_key(&first(certificate)?) != public_key(&first(&active.folder.read(AUTHORITY)?)?) {
+        return Err(Refusal::wrong("the new certificate is that of another authority"));
+    }
+    active.folder.write(AUTHORITY, certificate)?;
+    tracing::info!("the cluster's authority has a new certificate");
+    active.ways.reload()
+}
+
+/// Gets the host a new certificate when its own ends soon, or is not followed by the authority's present one.
+pub(super) async fn renew(active: &Active, is_agreed: &mut bool) -> Result<(), Refusal> {
+    let (authority, shown) = (active.folder.read(AUTHORITY)?, active.folder.read(IDENTITY)?);
+    let has_ended = !lasts(&authority, Duration::ZERO);
+    if !has_ended && lasts(&shown, RENEWED_BEFORE) && shown.ends_with(&authority) {
+        return Ok(());
+    }
+    if validity(&first(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
+        return Err(Refusal::unavailable(
+            "the clock of this host is older than its cluster",
+        ));
+    }
+    let (key, public_key) = new_key()?;
+    let mut chain = match own_authority(active) {
+        Some(mut own) => {
+            if has_ended {
+                own.certificate = own.renewed()?;
+            }
+            own.sign(&active.id, &public_key)?
+        }
+        None => ask(active, &first(&authority)?, public_key).await?,
+    };
+    let signer = chain.split_off(chain.rfind(BEGIN).unwrap_or(chain.len()));
+    *is_agreed &= signer == authority;
+    if has_ended {
+        adopt(active, &signer)?;
+    }
+    let authority = if has_ended { signer } else { authority };
+    active.folder.write(IDENTITY, &(key + &chain + &authority))?;
+    tracing::info!("this host has a new certificate");
+    active.ways.reload()
+}
+
+async fn ask(active: &Active, authority: &CertificateDer<'_>, public_key: String) -> Result<String, Refusal> {
+    let renewal = Renewal { public_key };
+    let mut last = Refusal::unavailable("no host could be asked for a new certificate");
+    for place in active.own().entrances {
+        let granted: Result<Granted, Refusal> = match active.ways.call_to_renew(&place, authority).await {
+            Ok(stream) => consult(stream, RENEW, &renewal, ANSWER).await,
+            Err(error) => Err(Refusal::failed(&format!("calling {place}"), &error)),
+        };
+        match granted {
+            Ok(granted) => return Ok(granted.text),
+            Err(refusal) => last = refusal,
+        }
+    }
+    Err(last)
+}
+
+/// Takes the authority's certificate that the store has. When that one ends soon, the first member to see it puts a new one there.
+/// The store is asked once, and again when there is a reason.
+pub(super) async fn agree_on_authority(active: &Active, is_agreed: &mut bool) -> Result<(), Refusal> {
+    let known = active.folder.read(AUTHORITY)?;
+    let is_due = !lasts(&known, AUTHORITY_RENEWED_BEFORE);
+    if *is_agreed && !is_due || !active.view.borrow().is_known {
+        return Ok(());
+    }
+    let key = keys::of("authority", "certificate");
+    let away = |error: berth_sdk::SdkError| Refusal::unavailable(error.chain());
+    let stored = match active.writer.get(&key, GetOptions::default()).await {
+        Ok(answer) => Some(answer.event.node),
+        Err(error) if error.is_store_refusal() => None,
+        Err(error) => return Err(away(error)),
+    };
+    let index = stored.as_ref().map(|node| node.modified_index);
+    let stored = stored.and_then(|node| node.value);
+    let agreed = match (stored, own_authority(active)) {
+        (Some(stored), _) if lasts(&stored, AUTHORITY_RENEWED_BEFORE) => stored,
+        (_, Some(own)) => {
+            let new = if is_due { own.renewed()? } else { own.certificate };
+            let options = SetOptions {
+                prev_index: index,
+                prev_exist: index.is_none().then_some(false),
+                ..SetOptions::default()
+            };
+            active.writer.set(&key, &new, &options).await.map_err(away)?;
+            new
+        }
+        (_, None) => return Ok(()),
+    };
+    if agreed != known {
+        adopt(active, &agreed)?;
+    }
+    *is_agreed = true;
+    Ok(())
+}

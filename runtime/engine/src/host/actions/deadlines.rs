@@ -1,0 +1,55 @@
+//! Containers that must never run twice: the keeper kills each at its deadline, which the gate postpones.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_exec::keeper::since_boot;
+use tokio::sync::watch;
+
+use super::{Actions, Shared};
+use crate::model::error::{LaunchFailure, LaunchFailureKind};
+
+impl Actions {
+    /// The deadline with which a container starts, if it has one.
+    pub(super) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
+        let deadline = self.shared.gate.as_ref().and_then(|gate| gate.deadline(id));
+        if deadline.is_some_and(|deadline| deadline <= since_boot()) {
+            return Err(LaunchFailure {
+                message: "the container has the label berth.single, and the cluster has not confirmed that it belongs to this host"
+                    .to_owned(),
+                kind: LaunchFailureKind::Host,
+            });
+        }
+        Ok(deadline)
+    }
+
+    /// Tells the keeper of each later deadline from now on.
+    pub(crate) fn follow_deadlines(&self) {
+        if let Some(gate) = &self.shared.gate {
+            let following = follow(Arc::downgrade(&self.shared), gate.deadlines());
+            self.shared.runtime.spawn(following);
+        }
+    }
+}
+
+async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<String, Duration>>) {
+    let mut before = BTreeMap::new();
+    // The lease may have been renewed before the engine was there.
+    deadlines.mark_changed();
+    while deadlines.changed().await.is_ok() {
+        let Some(shared) = shared.upgrade() else { return };
+        let present = deadlines.borrow_and_update().clone();
+        let lifted = std::mem::replace(&mut before, present.clone()).into_keys();
+        let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
+        changes.extend(present.into_iter().map(|(id, deadline)| (id, Some(deadline))));
+        let telling = tokio::task::spawn_blocking(move || {
+            for (id, deadline) in changes {
+                if let Err(error) = shared.launcher.postpone(&id, deadline) {
+                    tracing::warn!(container = id, %error, "the keeper has not heard of a later deadline");
+                }
+            }
+        });
+        drop(telling.await);
+    }
+}
