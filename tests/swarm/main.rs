@@ -8,6 +8,9 @@ mod losing;
 mod machines;
 mod moving;
 mod placing;
+mod renewing;
+mod singles;
+mod upgrading;
 mod view;
 
 use std::time::{Duration, Instant};

@@ -117,6 +117,11 @@ impl Hosts {
         });
     }
 
+    /// All later starts and commands are those of this binary.
+    pub fn install(&mut self, berth: &Berth) {
+        self.berth = berth.clone();
+    }
+
     /// A host loses its power: it says nothing more, and its process and its containers end.
     ///
     /// # Panics
