@@ -218,10 +218,10 @@ fn start(machine: &Machine) -> anyhow::Result<()> {
         qemu::boot(machine)?;
     } else {
         local::power_on(machine)?;
+        let shell = Shell::of(machine)?;
+        shell.service(&["name", &machine.name])?;
+        shell.service(&["start"])?;
     }
-    let shell = Shell::of(machine)?;
-    shell.service(&["name", &machine.name])?;
-    shell.service(&["start"])?;
     note(&format!("Machine \"{}\" was started.", machine.name));
     Ok(())
 }

@@ -11,21 +11,25 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T)
 }
 
 #[test]
+fn deadlines_travel_unchanged() {
+    let (id, deadline) = ("\"".repeat(MAX_ID), std::time::Duration::MAX);
+    same(Ask::Hello {
+        version: VERSION,
+        deadlines: true,
+    });
+    same(Ask::StartUntil { deadline });
+    same(Ask::Postpone {
+        id,
+        deadline: Some(deadline),
+    });
+    same(Message::KeepsDeadlines);
+}
+
+#[test]
 fn messages_travel_unchanged() {
     let id = || "\"".repeat(MAX_ID);
     for ask in [
-        Ask::Hello {
-            version: VERSION,
-            deadlines: true,
-        },
         Ask::Start,
-        Ask::StartUntil {
-            deadline: std::time::Duration::MAX,
-        },
-        Ask::Postpone {
-            id: id(),
-            deadline: None,
-        },
         Ask::Signal { id: id(), signal: -1 },
         Ask::Forget { id: id() },
         Ask::Attach {
