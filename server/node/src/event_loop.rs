@@ -431,6 +431,7 @@ impl EventLoop {
             if !self.effects.peers.cluster().serves_clients() {
                 self.effects.hub.cut();
             }
+            self.effects.hub.tell_progress(self.replica.store().index(), now);
             self.effects.shared.v3.set_condition(self.condition(now));
             self.tend(now);
         }
