@@ -49,7 +49,8 @@ pub(crate) fn need(file: &str, package: &str) {
 /// Whether this is the full run. If not, it says that `what` is left out, past the runner, which hides what tests print.
 pub(crate) fn is_full_run(what: &str) -> bool {
     if !full() {
-        writeln!(std::io::stderr(), "skipped without BERTH_TEST_FULL=1: {what}").unwrap();
+        let words = format!("skipped without BERTH_TEST_FULL=1: {what}\n");
+        std::io::stderr().write_all(words.as_bytes()).unwrap();
     }
     full()
 }

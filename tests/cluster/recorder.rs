@@ -452,8 +452,10 @@ pub(crate) fn check(history: &History, cluster: &Cluster) {
     let clients: Vec<SocketAddr> = present.map(|at| cluster.client(at)).collect();
     let counts = verdict(history, &clients).unwrap_or_else(|error| panic!("{error}"));
     println!("history: {counts:?}");
+    // The usual run records for less than half the time.
+    let least = berth_harness::rounds(20, 50);
     assert!(
-        counts.acknowledged > 100 && counts.reads > 50 && counts.looks > 50,
+        counts.acknowledged > 2 * least && counts.reads > least && counts.looks > least,
         "hardly anything was done: {counts:?}"
     );
     assert_eq!(counts.undecided, 0, "too many orders were possible");
