@@ -12,6 +12,9 @@ use berth_harness::{Engine, Scratch, Store, busybox_rootfs, need_root, request, 
 use crate::berth;
 use crate::etcdctl::REAL;
 
+/// Longest time of a client that is refused.
+const PATIENCE: Duration = Duration::from_secs(20);
+
 #[test]
 fn etcdctl_works_as_debian_installs_it() {
     let scratch = Scratch::new();
@@ -200,7 +203,7 @@ fn usage_lines_show_what_has_to_be_typed() {
             .env("BERTH_HOST", "unix:///nowhere")
             .env("BERTH_ENDPOINTS", "http://127.0.0.1:1")
             .env("BERTH_OUTPUT", "json");
-        run(&mut command, PATIENCE * 4).stderr
+        run(&mut command, PATIENCE).stderr
     };
     for (words, usage) in [
         (&["get"][..], "Usage: berth get [OPTIONS] <KEY>\n"),
@@ -272,7 +275,7 @@ fn a_closed_socket_says_who_may_use_it() {
             .stdin(Stdio::null())
             .uid(NOBODY)
             .gid(NOBODY);
-        run(&mut client, PATIENCE * 4).stderr
+        run(&mut client, PATIENCE).stderr
     };
     assert!(
         said().contains("permission denied: only root may use it"),
