@@ -215,6 +215,7 @@ fn answer(
             Command::Inspect(args) => docker::containers::inspect(global, args).await,
             Command::Images(args) => docker::images::images(global, args).await,
             Command::Import(args) if args.keys => keys::transfer::import(&session()?, args).await,
+            Command::Import(args) if args.etcd => keys::transfer::etcd3::import(&session()?, args).await,
             Command::Import(args) => docker::images::import(global, args.image).await,
             Command::Rmi(args) => docker::images::remove(global, args).await,
             Command::More(command) => docker::groups::more(global, command).await,

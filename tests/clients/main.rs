@@ -15,6 +15,7 @@ mod etcdctl;
 mod etcdctl_more;
 mod hosts;
 mod libkv;
+mod moving;
 mod network;
 mod node;
 mod patroni;

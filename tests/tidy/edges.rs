@@ -11,7 +11,7 @@ use crate::{expect_none, read, root};
 const ALLOWED: &[(&str, &[&str])] = &[
     ("berth-wire", &[]),
     ("berth-tls", &["berth-wire"]),
-    ("berth-sdk", &["berth-tls", "berth-wire"]),
+    ("berth-sdk", &["berth-etcd3", "berth-tls", "berth-wire"]),
     ("berth-compose", &["berth-wire"]),
     ("berth-dns", &["berth-wire"]),
     ("berth-grpc", &[]),
@@ -22,6 +22,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "berth-discovery",
         &[
             "berth-dns",
+            "berth-etcd3",
             "berth-netlink",
             "berth-relay",
             "berth-sdk",
@@ -29,6 +30,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-mvcc", &["berth-etcd3"]),
+    ("berth-bolt", &["berth-etcd3"]),
     ("berth-store", &["berth-etcd3", "berth-mvcc"]),
     ("berth-replica", &["berth-store"]),
     ("protobuf", &[]),
@@ -47,6 +49,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "berth-node",
         &[
+            "berth-bolt",
             "berth-etcd3",
             "berth-grpc",
             "berth-mvcc",
@@ -109,6 +112,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "berth-dns",
             "berth-docker-api",
             "berth-engine",
+            "berth-etcd3",
             "berth-exec",
             "berth-images",
             "berth-node",

@@ -423,11 +423,13 @@ pub(crate) struct ExportArgs {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Make an image from a tar archive, or keys from JSON lines with --keys.
+/// Make an image from a tar archive, or keys with --keys or --etcd.
 ///
 /// Example: tar -C rootfs -c . | berth import - app
 ///
 /// Example: berth export > keys.json; berth import --keys keys.json
+///
+/// Example: berth import --etcd http://old:2379 --follow
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImportWords {
     #[command(flatten)]
@@ -441,6 +443,34 @@ pub(crate) struct ImportWords {
     /// Keep existing keys as they are
     #[arg(long, requires = "keys", help_heading = "Keys")]
     pub(crate) skip_existing: bool,
+    /// Copy the v3 keys and leases of a running etcd, whose client URLs stand in the place of the archive
+    #[arg(long, help_heading = "From etcd 3", conflicts_with_all = ["reference", "change", "message", "keys"])]
+    pub(crate) etcd: bool,
+    /// Go on copying its changes until Ctrl-C
+    #[arg(long, requires = "etcd", help_heading = "From etcd 3")]
+    pub(crate) follow: bool,
+    /// A user of etcd that may read all keys; without a password it is asked for
+    #[arg(
+        long,
+        value_name = "NAME[:PASSWORD]",
+        requires = "etcd",
+        help_heading = "From etcd 3"
+    )]
+    pub(crate) etcd_user: Option<String>,
+    /// The authority that signed etcd's certificate
+    #[arg(long, value_name = "FILE", requires = "etcd", help_heading = "From etcd 3")]
+    pub(crate) etcd_cacert: Option<PathBuf>,
+    /// A client certificate for etcd
+    #[arg(long, value_name = "FILE", requires_all = ["etcd", "etcd_key"], help_heading = "From etcd 3")]
+    pub(crate) etcd_cert: Option<PathBuf>,
+    /// Its key
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "etcd_cert",
+        help_heading = "From etcd 3"
+    )]
+    pub(crate) etcd_key: Option<PathBuf>,
 }
 
 /// List, add, remove and change members of the store, and choose the one that leads.

@@ -21,7 +21,7 @@ pub(crate) struct BackupArgs {
     pub(crate) stale: bool,
 }
 
-/// Make the data directory of a new cluster from a backup
+/// Make the data directory of a new cluster from a backup or a snapshot of etcd
 ///
 /// The member has new ids, so that members of the old cluster can never join it. For a cluster of several run it once
 /// for each member, from the same file and with the same list, and start all of them with that list:
@@ -31,7 +31,7 @@ pub(crate) struct BackupArgs {
 /// berth store --data-dir DIR --name a --listen-peer HOST:2380 --initial-cluster a=http://HOST:2380,b=..,c=..
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup
+    /// What `berth backup` or `etcdctl snapshot save` wrote
     pub(crate) file: PathBuf,
     /// The directory to make; it must not be there yet, or be empty
     #[arg(long, value_name = "DIR")]
@@ -45,6 +45,9 @@ pub(crate) struct RestoreArgs {
     /// Tells apart clusters that are restored from the same file to the same URLs; the same for all members
     #[arg(long, value_name = "TOKEN", default_value = "berth-cluster")]
     pub(crate) initial_cluster_token: String,
+    /// Take a database of etcd that has no checksum at its end, such as a copy of member/snap/db
+    #[arg(long)]
+    pub(crate) skip_hash_check: bool,
 }
 
 /// Run a gateway to a store

@@ -51,10 +51,9 @@ async fn take(mut stream: BackupStream, draft: &TemporaryFile) -> anyhow::Result
 fn said(output: Output, head: &BackupHead, bytes: u64, file: &Path) -> String {
     match output {
         Output::Text => format!(
-            "{}: {} keys and directories at index {}, {bytes} bytes, of cluster {}\n",
+            "{}: {}, {bytes} bytes, of cluster {}\n",
             file.display(),
-            head.nodes,
-            head.index,
+            contents(head),
             head.cluster
         ),
         Output::Json => {
@@ -62,6 +61,17 @@ fn said(output: Output, head: &BackupHead, bytes: u64, file: &Path) -> String {
             text.push('\n');
             text
         }
+    }
+}
+
+/// What a backup holds in either API.
+fn contents(head: &BackupHead) -> String {
+    let v2 = format!("{} keys and directories at index {}", head.nodes, head.index);
+    let v3 = format!("{} keys of v3 at revision {}", head.v3_keys, head.revision);
+    match (head.revision > 1, head.nodes > 0) {
+        (false, _) => v2,
+        (true, false) => v3,
+        (true, true) => format!("{v2}, {v3}"),
     }
 }
 
@@ -113,6 +123,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         data_dir: args.data_dir,
         name: args.name,
         initial_cluster,
+        skip_hash_check: args.skip_hash_check,
     };
     // A restored member knows its cluster.
     let next = format!(
@@ -123,13 +134,12 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
     let text = match output {
         Output::Text => format!(
-            "{}: member {:x} ({}) of the new cluster {:x}, {} keys and directories at index {}\nNext: {next}\n",
+            "{}: member {:x} ({}) of the new cluster {:x}, {}\nNext: {next}\n",
             options.data_dir.display(),
             restored.member,
             options.name,
             restored.cluster,
-            restored.head.nodes,
-            restored.head.index
+            contents(&restored.head)
         ),
         Output::Json => format!(
             "{}\n",
@@ -139,6 +149,8 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
                 "name": options.name,
                 "index": restored.head.index,
                 "nodes": restored.head.nodes,
+                "v3_keys": restored.head.v3_keys,
+                "revision": restored.head.revision,
             })
         ),
     };

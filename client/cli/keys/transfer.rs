@@ -3,6 +3,7 @@
 
 mod batch;
 mod documents;
+pub(crate) mod etcd3;
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -119,10 +120,12 @@ fn words(error: &serde_json::Error) -> String {
     }
 }
 
-fn bar() -> ProgressBar {
+fn bar(counted: &str) -> ProgressBar {
     // indicatif draws on standard error, and only when that is a terminal.
     let bar = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} lines {elapsed} {msg}") {
+    if let Ok(style) =
+        ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {counted} {{elapsed}} {{msg}}"))
+    {
         bar.set_style(style);
     }
     bar.enable_steady_tick(Duration::from_millis(200));
@@ -141,7 +144,7 @@ pub(crate) async fn export(session: &Session, args: ExportArgs) -> Outcome {
     let mut export = Export {
         session: &session,
         out: BufWriter::new(out),
-        bar: bar(),
+        bar: bar("lines"),
         count: 0,
         gone: 0,
     };
@@ -248,7 +251,7 @@ pub(crate) async fn import(session: &Session, args: ImportWords) -> Outcome {
     let mut import = Import {
         session: &session,
         skip_existing: args.skip_existing,
-        bar: bar(),
+        bar: bar("lines"),
         writes: JoinSet::new(),
         batch: Batch::default(),
         singles_left: SINGLE_KEYS,

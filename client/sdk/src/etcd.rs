@@ -5,6 +5,7 @@ mod backup;
 mod call;
 mod members;
 mod transaction;
+mod v3;
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::transport::{Answer, Call, Transport};
 pub use backup::BackupStream;
 pub use call::{Failures, KeysCall};
 pub use members::MembersError;
+pub use v3::{V3Error, V3Stream};
 
 /// Longest wait for the head of an answer. A member answers or gives up within its own limit of about 5 s for a write
 /// without a quorum; the head of a watch comes at once.

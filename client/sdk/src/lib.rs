@@ -24,7 +24,7 @@ pub use endpoints::{Endpoint, EndpointError, parse_endpoints};
 pub use error::SdkError;
 pub use etcd::{
     BackupStream, DeleteOptions, EtcdClient, Failures, GetOptions, KeyAnswer, KeysCall, MembersError,
-    SetOptions, WatchOptions, key_path, query_of,
+    SetOptions, V3Error, V3Stream, WatchOptions, key_path, query_of,
 };
 pub use local::{Packing, Unpack};
 pub use streams::{ArchiveStream, Attached, AttachedInput, FrameStream, LineStream};

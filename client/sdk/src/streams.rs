@@ -122,6 +122,7 @@ impl FrameStream {
 pub struct LineStream {
     pieces: Pieces,
     buffer: Vec<u8>,
+    longest: usize,
 }
 
 impl LineStream {
@@ -131,7 +132,13 @@ impl LineStream {
                 body: response.into_body(),
             },
             buffer: Vec::new(),
+            longest: LONGEST_LINE,
         }
+    }
+
+    /// The same with another limit on the bytes of a line.
+    pub(crate) fn with_longest(self, longest: usize) -> Self {
+        Self { longest, ..self }
     }
 
     /// The next line without its end; `None` at the end of the stream. Empty lines are left out.
@@ -148,9 +155,10 @@ impl LineStream {
                 }
                 continue;
             }
-            if self.buffer.len() > LONGEST_LINE {
+            if self.buffer.len() > self.longest {
                 return Err(io::Error::other(format!(
-                    "a line is longer than {LONGEST_LINE} bytes"
+                    "a line is longer than {} bytes",
+                    self.longest
                 )));
             }
             match self.pieces.next().await? {

@@ -8,6 +8,7 @@
 //!   E  count, bytes of chunks, SHA-256           last; the hash is of all before this frame
 //! ```
 
+pub(crate) mod etcd;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -43,7 +44,7 @@ const END_BYTES: usize = 48;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// What a backup says about itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHead {
     /// Drawn for each backup: no two are the same.
     pub id: String,
@@ -61,6 +62,12 @@ pub struct BackupHead {
     pub term: u64,
     /// Keys and directories in it, hidden ones too.
     pub nodes: u64,
+    /// Keys of v3 in it.
+    #[serde(default)]
+    pub v3_keys: u64,
+    /// The revision of v3: 1 if nothing was ever written there, and 0 in a backup of an earlier version.
+    #[serde(default)]
+    pub revision: i64,
     /// When it was taken, in seconds since 1970.
     pub taken: u64,
     /// The version of berth that made it.

@@ -3,7 +3,7 @@
 //! ```text
 //!   grpc ─────┐                      ┌─► kv, watch, lease, concurrency
 //!             ├─► services ─► call ──┤
-//!   gateway ──┘                      └─► members, maintenance, users
+//!   gateway ──┘                      └─► members, maintenance, snapshot, users
 //! ```
 //!
 //! A handler does not know how its request came: it reads messages from an [`inbound::Inbound`], and the call encodes its answers.
@@ -22,6 +22,7 @@ mod maintenance;
 mod members;
 mod outbound;
 mod services;
+mod snapshot;
 mod token;
 mod users;
 mod watch;

@@ -36,6 +36,11 @@ struct RolesBody {
     roles: Option<Vec<Role>>,
 }
 
+#[derive(Debug, Deserialize)]
+struct SwitchBody {
+    enabled: bool,
+}
+
 /// The body of a refusal.
 #[derive(Debug, Deserialize)]
 struct Refusal {
@@ -52,6 +57,15 @@ impl EtcdClient {
         self.auth_request(&method, "/v2/auth/enable", None)
             .await
             .map(drop)
+    }
+
+    /// Whether credentials count.
+    ///
+    /// # Errors
+    /// As [`EtcdClient::set_auth`].
+    pub async fn auth_enabled(&self) -> Result<bool, MembersError> {
+        let answer = self.auth_request(&Method::GET, "/v2/auth/enable", None).await?;
+        Ok(self.decode::<SwitchBody>(&answer)?.enabled)
     }
 
     /// All users, by name.

@@ -279,7 +279,7 @@ impl EtcdClient {
     }
 
     /// A member that cannot serve is not the first to be asked next time: the others may have a leader.
-    fn pass_over(&self, answer: &Answer) {
+    pub(super) fn pass_over(&self, answer: &Answer) {
         if no_leader(answer.status) {
             self.preferred.fetch_add(1, Ordering::Relaxed);
         }

@@ -1,5 +1,6 @@
-//! From a backup to the data directory of a member of a new cluster.
+//! From a backup, or a snapshot of etcd, to the data directory of a member of a new cluster.
 
+use crate::backup::etcd::{self, EtcdSnapshotError};
 use crate::backup::{BackupCheck, BackupError, BackupHead};
 use crate::bootstrap;
 use crate::config::InitialCluster;
@@ -26,12 +27,14 @@ pub struct Restore {
     pub name: String,
     /// All members that are restored from this backup; `None`: this one alone.
     pub initial_cluster: Option<InitialCluster>,
+    /// A database of etcd may lack the checksum at its end.
+    pub skip_hash_check: bool,
 }
 
 /// A member that was restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// What the backup says about itself.
+    /// What the backup says about itself. A snapshot of etcd has only the keys and the revision of v3.
     pub head: BackupHead,
     /// The new member's id.
     pub member: u64,
@@ -58,6 +61,14 @@ pub enum RestoreError {
         /// What is wrong with it.
         source: BackupError,
     },
+    /// The file is a database of etcd, but no whole, sound one.
+    #[error("{}", path.display())]
+    Etcd {
+        /// The snapshot.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: EtcdSnapshotError,
+    },
     /// Something is there already.
     #[error("--data-dir {}: it holds something already", path.display())]
     NotEmpty {
@@ -80,7 +91,7 @@ pub enum RestoreError {
     },
 }
 
-/// Makes a data directory of a new cluster from a backup. It is there whole, or not at all. Blocks.
+/// Makes a data directory of a new cluster from a backup or a snapshot of etcd. It is there whole, or not at all. Blocks.
 ///
 /// Who was in the cluster of the backup can never join: the ids of the new one are others, even at the same URLs. All
 /// members that are restored from one backup with the same list and token form one cluster.
@@ -89,7 +100,7 @@ pub enum RestoreError {
 /// A damaged backup, a directory that holds something, or what the disk refuses.
 pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError> {
     check_place(&options.data_dir)?;
-    let (head, digest, store) = read(file)?;
+    let (head, digest, store) = read(file, options.skip_hash_check)?;
     let new_member = new_member(options, &digest)?;
     let draft = draft(&options.data_dir);
     let place = |source| RestoreError::Place {
@@ -170,7 +181,7 @@ fn check_place(path: &Path) -> Result<(), RestoreError> {
 }
 
 /// The state, with the backup's head and hash.
-fn read(path: &Path) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
+fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
     let unreadable = |source| RestoreError::File {
         path: path.to_path_buf(),
         source,
@@ -180,6 +191,16 @@ fn read(path: &Path) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
         source,
     };
     let mut file = File::open(path).map_err(unreadable)?;
+    let mut beginning = Vec::new();
+    let mark = (&mut file)
+        .take(berth_bolt::MARK_BYTES as u64)
+        .read_to_end(&mut beginning);
+    mark.map_err(unreadable)?;
+    if berth_bolt::is_database(&beginning) {
+        return read_etcd(path, file, skip_hash_check);
+    }
+    // A backup may come through a pipe, in which nobody can go back.
+    let mut file = beginning.chain(file);
     let mut check = BackupCheck::default();
     let mut restorer = Restorer::new();
     let mut piece = vec![0; READ_BYTES];
@@ -196,6 +217,23 @@ fn read(path: &Path) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
     let digest = check.digest;
     let head = check.finish().map_err(unsound)?;
     let store = restorer.finish().map_err(|error| unsound(error.into()))?;
+    Ok((head, digest, store))
+}
+
+fn read_etcd(
+    path: &Path,
+    file: File,
+    skip_hash_check: bool,
+) -> Result<(BackupHead, [u8; 32], Store), RestoreError> {
+    let (store, digest) = etcd::read(file, skip_hash_check).map_err(|source| RestoreError::Etcd {
+        path: path.to_path_buf(),
+        source,
+    })?;
+    let head = BackupHead {
+        v3_keys: store.v3().key_count() as u64,
+        revision: store.v3().revision(),
+        ..BackupHead::default()
+    };
     Ok((head, digest, store))
 }
 

@@ -23,6 +23,8 @@ fn head() -> BackupHead {
         raft_index: 50,
         term: 3,
         nodes: 40,
+        v3_keys: 0,
+        revision: 1,
         taken: 0,
         version: "0".to_owned(),
     }
@@ -154,6 +156,7 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> Restore {
             token: "t".to_owned(),
             existing: false,
         }),
+        skip_hash_check: false,
     }
 }
 

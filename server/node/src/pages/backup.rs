@@ -89,6 +89,8 @@ pub(crate) async fn backup(
         raft_index: snapshot.applied,
         term: snapshot.term,
         nodes: snapshot.store.view().len() as u64,
+        v3_keys: snapshot.store.v3().key_count() as u64,
+        revision: snapshot.store.v3().revision(),
         taken: u64::try_from(crate::clock::wall_ms() / 1_000).unwrap_or(0),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };

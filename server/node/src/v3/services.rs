@@ -4,7 +4,7 @@ use super::call::Call;
 use super::failure::Failure;
 use super::inbound::{Inbound, Wire};
 use super::outbound::Reply;
-use super::{concurrency, kv, lease, listing, maintenance, members, users, watch};
+use super::{concurrency, kv, lease, listing, maintenance, members, snapshot, users, watch};
 use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::v3_shared::CallCounts;
@@ -76,6 +76,9 @@ methods! {
         "Status" ["maintenance/status"] unary maintenance::status,
         "Alarm" ["maintenance/alarm"] unary maintenance::alarm,
         "Defragment" ["maintenance/defragment"] unary maintenance::defragment,
+        "Hash" ["maintenance/hash"] unary snapshot::hash,
+        "HashKV" ["maintenance/hashkv"] unary snapshot::hash_kv,
+        "Snapshot" ["maintenance/snapshot"] stream snapshot::snapshot,
         "MoveLeader" ["maintenance/transfer-leadership"] unary members::move_leader,
     }
     "etcdserverpb.Auth" {

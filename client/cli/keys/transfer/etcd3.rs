@@ -1,0 +1,284 @@
+//! `berth import --etcd`: copies the v3 keys and leases of a running etcd into a running store, and may follow their changes.
+
+mod leases;
+mod source;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use berth_etcd3::kv::{
+    DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+};
+use berth_etcd3::watch::{EventType, WatchResponse};
+use berth_etcd3::{Bytes, Done};
+use berth_sdk::{EtcdClient, SdkError, V3Error};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::sleep;
+
+use crate::args::ImportWords;
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::keys::kv::Session;
+use crate::terminal::note;
+use leases::Leases;
+use source::Source;
+
+/// As a key the first of all, and as the end of a range none.
+const ALL: &[u8] = b"\0";
+
+/// Keys that are asked for at first, and at most. etcd counts the rest of the range for each page, so pages double while they are
+/// smaller than [`PAGE_BYTES`].
+const PAGE_KEYS: std::ops::RangeInclusive<i64> = 64..=16_384;
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Operations and bytes of one transaction, but for one with a single key: below what a store takes by default.
+const MOST_WRITES: usize = 128;
+const MOST_BYTES: usize = 1 << 20;
+
+/// A watch that breaks is opened again after this pause, so many times without a change in between; then the import fails.
+const WATCH_PAUSE: Duration = Duration::from_secs(1);
+const WATCH_TRIES: u32 = 30;
+
+/// Keys with what is to become of them; none stands for a delete.
+type Changes = BTreeMap<Bytes, Option<KeyValue>>;
+
+pub(crate) async fn import(session: &Session, args: ImportWords) -> Outcome {
+    let source = Source::new(&args)?;
+    let target = session.keeping_connections().client().clone();
+    let leases = Leases::new(source.clone(), target.clone());
+    let mut mirror = Mirror {
+        source,
+        target,
+        leases: leases.clone(),
+        revision: 0,
+    };
+    let ended = tokio::select! {
+        ended = mirror.run(args.follow) => ended,
+        error = leases.keep_alive() => Err(error),
+    };
+    ended.map(|()| 0).map_err(|error| Failure::new(FAILED, error))
+}
+
+struct Mirror {
+    source: Source,
+    target: EtcdClient,
+    leases: Leases,
+    /// The revision of etcd that the store has, or is getting with the first copy.
+    revision: i64,
+}
+
+impl Mirror {
+    async fn run(&mut self, follow: bool) -> anyhow::Result<()> {
+        self.check().await?;
+        let keys = self.all_keys().await?;
+        self.leases.copy_all().await?;
+        if !follow {
+            note(&format!(
+                "berth: copied {keys} keys at etcd's revision {}",
+                self.revision
+            ));
+            return Ok(());
+        }
+        let mut stop = Stop::new()?;
+        note(&format!(
+            "berth: copied {keys} keys at etcd's revision {}, following its changes; stop its writers, then press Ctrl-C",
+            self.revision
+        ));
+        let followed = self.follow(&mut stop).await;
+        followed
+            .with_context(|| format!("changes after etcd's revision {} may be missing", self.revision))?;
+        self.leases.copy_all().await?;
+        note(&format!(
+            "berth: copied all changes up to etcd's revision {}",
+            self.revision
+        ));
+        Ok(())
+    }
+
+    /// Refuses what would do harm, before the first write.
+    async fn check(&mut self) -> anyhow::Result<()> {
+        let is_guarded = self.source.log_in().await.context("cannot log in to etcd")?;
+        let theirs = self.source.header().await?;
+        let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe()).await;
+        let own = own
+            .context("the store does not answer in v3")?
+            .header
+            .unwrap_or_default();
+        ensure!(
+            own.cluster_id != theirs.cluster_id,
+            "both addresses lead to the same cluster"
+        );
+        ensure!(
+            !is_guarded || self.target.auth_enabled().await?,
+            "etcd has its users switched on and this store has not, so everybody could read the keys here: run `berth auth \
+             enable` first, or restore a snapshot, which has the users too"
+        );
+        self.revision = theirs.revision;
+        Ok(())
+    }
+
+    /// Copies the keys as they are at one revision, and counts them.
+    async fn all_keys(&self) -> anyhow::Result<u64> {
+        let bar = super::bar("keys");
+        let mut request = RangeRequest {
+            key: Bytes::from_static(ALL),
+            range_end: Bytes::from_static(ALL),
+            revision: self.revision,
+            limit: *PAGE_KEYS.start(),
+            ..Default::default()
+        };
+        loop {
+            let page: RangeResponse = match self.source.call("kv/range", &request).await {
+                Err(V3Error::Call(SdkError::TooLong { .. })) if request.limit > 1 => {
+                    request.limit /= 2;
+                    continue;
+                }
+                page => page.context("cannot read the keys of etcd")?,
+            };
+            let sizes = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+            if sizes.sum::<usize>() < PAGE_BYTES {
+                request.limit = (request.limit * 2).min(*PAGE_KEYS.end());
+            }
+            let last = page.kvs.last().filter(|_| page.more);
+            let next = last.map(|last| [&last.key[..], ALL].concat());
+            bar.inc(page.kvs.len() as u64);
+            let changes = page.kvs.into_iter().map(|kv| (kv.key.clone(), Some(kv)));
+            self.write(changes.collect()).await?;
+            let Some(next) = next else {
+                bar.finish_and_clear();
+                return Ok(bar.position());
+            };
+            request.key = next.into();
+        }
+    }
+
+    /// Copies changes until a signal comes, and then up to the revision that etcd has at that moment.
+    async fn follow(&mut self, stop: &mut Stop) -> anyhow::Result<()> {
+        let (mut last, mut failures) = (i64::MAX, 0);
+        let mut watch = None;
+        while self.revision < last {
+            let heard = tokio::select! {
+                heard = self.source.changes(&mut watch, self.revision + 1) => heard,
+                () = stop.asked() => {
+                    ensure!(last == i64::MAX, "interrupted");
+                    last = self.source.header().await?.revision;
+                    continue;
+                }
+            };
+            match heard {
+                Ok(answer) => {
+                    if !answer.events.is_empty() {
+                        failures = 0;
+                    }
+                    self.apply(answer).await?;
+                }
+                Err(error) if error.may_pass() && failures < WATCH_TRIES => {
+                    failures += 1;
+                    sleep(WATCH_PAUSE).await;
+                }
+                Err(error) => return Err(error).context("cannot watch etcd"),
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, answer: WatchResponse) -> anyhow::Result<()> {
+        if answer.compact_revision > 0 {
+            bail!("etcd has compacted them");
+        }
+        ensure!(
+            !answer.canceled,
+            "etcd has ended the watch: {}",
+            answer.cancel_reason
+        );
+        let mut changes = Changes::new();
+        let mut revision = self.revision;
+        for event in answer.events {
+            let is_put = event.kind == EventType::Put as i32;
+            let kv = event.kv.unwrap_or_default();
+            revision = kv.mod_revision;
+            changes.insert(kv.key.clone(), is_put.then_some(kv));
+        }
+        self.write(changes).await?;
+        if !answer.fragment {
+            self.revision = revision;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, changes: Changes) -> anyhow::Result<()> {
+        let named = changes.values().flatten().map(|kv| kv.lease);
+        let ended = self.leases.copy(named).await?;
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (key, kv) in changes {
+            // etcd has removed such a key by now.
+            let kv = kv.filter(|kv| !ended.contains(&kv.lease));
+            let size = key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
+            if batch.len() == MOST_WRITES || bytes + size > MOST_BYTES {
+                self.transact(std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+            bytes += size;
+            batch.push((key, kv));
+        }
+        self.transact(batch).await
+    }
+
+    async fn transact(&self, batch: Vec<(Bytes, Option<KeyValue>)>) -> anyhow::Result<()> {
+        let Some(first) = batch.first().map(|(key, _)| key.escape_ascii().to_string()) else {
+            return Ok(());
+        };
+        let request = TxnRequest {
+            success: batch.into_iter().map(|(key, kv)| operation(key, kv)).collect(),
+            ..Default::default()
+        };
+        let written = self.target.v3::<Done>("kv/txn", &request).await;
+        written
+            .map(drop)
+            .with_context(|| format!("the store does not take the keys from \"{first}\" on"))
+    }
+}
+
+fn operation(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
+    match kv {
+        Some(KeyValue { value, lease, .. }) => RequestOp::from(PutRequest {
+            key,
+            value,
+            lease,
+            ..PutRequest::default()
+        }),
+        None => RequestOp::from(DeleteRangeRequest {
+            key,
+            ..DeleteRangeRequest::default()
+        }),
+    }
+}
+
+/// A read that costs nothing, for the header of its answer.
+fn probe() -> RangeRequest {
+    RangeRequest {
+        key: Bytes::from_static(ALL),
+        count_only: true,
+        ..Default::default()
+    }
+}
+
+/// Ctrl-C, or the signal of a service manager.
+struct Stop([Signal; 2]);
+
+impl Stop {
+    fn new() -> std::io::Result<Self> {
+        Ok(Self([
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::terminate())?,
+        ]))
+    }
+
+    async fn asked(&mut self) {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Copies leases with their ids, and renews them for as long as etcd has them: their owners still renew them there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use berth_etcd3::lease::{
+    LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
+use berth_etcd3::{Done, Empty};
+use berth_sdk::{EtcdClient, V3Error};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::source::Source;
+
+/// Leases that are copied or renewed at the same time; the next one waits.
+const AT_ONCE: usize = 32;
+
+/// Between two looks for leases that are due. The shortest is due after two thirds of a second.
+const TICK: Duration = Duration::from_millis(100);
+
+/// Renewals in one life of a lease.
+const RENEWALS: u32 = 3;
+
+/// Longest time between two renewals, whatever the time to live.
+const LONGEST_PERIOD: Duration = Duration::from_secs(3600);
+
+#[derive(Clone)]
+pub(super) struct Leases {
+    source: Source,
+    target: EtcdClient,
+    /// The leases that both have, each with the time of its next renewal.
+    due: Arc<Mutex<BTreeMap<i64, Instant>>>,
+}
+
+impl Leases {
+    pub(super) fn new(source: Source, target: EtcdClient) -> Self {
+        Self {
+            source,
+            target,
+            due: Arc::default(),
+        }
+    }
+
+    fn due(&self) -> MutexGuard<'_, BTreeMap<i64, Instant>> {
+        self.due.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sees to it that the store has these leases, and returns those that have ended in etcd.
+    pub(super) async fn copy(&self, ids: impl Iterator<Item = i64>) -> anyhow::Result<BTreeSet<i64>> {
+        let new: BTreeSet<i64> = ids
+            .filter(|id| *id != 0 && !self.due().contains_key(id))
+            .collect();
+        self.each(new).await
+    }
+
+    /// The same for all leases of etcd, also those without keys.
+    pub(super) async fn copy_all(&self) -> anyhow::Result<()> {
+        let request = Empty {};
+        let all = self
+            .source
+            .call::<LeaseLeasesResponse>("lease/leases", &request)
+            .await;
+        let all = all.context("cannot list the leases of etcd")?;
+        self.copy(all.leases.iter().map(|lease| lease.id)).await.map(drop)
+    }
+
+    /// Renews each lease when it is due, until that fails for good.
+    pub(super) async fn keep_alive(&self) -> anyhow::Error {
+        loop {
+            sleep(TICK).await;
+            let now = Instant::now();
+            let due = self
+                .due()
+                .iter()
+                .filter(|(_, at)| **at <= now)
+                .map(|(id, _)| *id)
+                .collect();
+            match self.each(due).await {
+                Err(error) if !error.downcast_ref().is_some_and(V3Error::may_pass) => return error,
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn each(&self, ids: BTreeSet<i64>) -> anyhow::Result<BTreeSet<i64>> {
+        let (mut waiting, mut running, mut ended) = (ids.into_iter(), JoinSet::new(), BTreeSet::new());
+        loop {
+            while running.len() < AT_ONCE
+                && let Some(id) = waiting.next()
+            {
+                let leases = self.clone();
+                running.spawn(async move { (id, leases.carry(id).await) });
+            }
+            let Some(done) = running.join_next().await else {
+                return Ok(ended);
+            };
+            let (id, carried) = done?;
+            if !carried.with_context(|| format!("cannot copy the lease {id:016x}"))? {
+                ended.insert(id);
+            }
+        }
+    }
+
+    /// Gives a lease its whole time in the store. False if it has ended in etcd: then it runs out here too.
+    async fn carry(&self, id: i64) -> anyhow::Result<bool> {
+        let is_known = self.due().contains_key(&id);
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let theirs = match self.source.call("lease/timetolive", &request).await {
+            Ok(LeaseTimeToLiveResponse { granted_ttl, .. }) => Some(granted_ttl),
+            // Nobody loses a key while etcd elects a leader.
+            Err(error) if is_known && error.may_pass() => None,
+            Err(error) => return Err(error.into()),
+        };
+        if theirs.is_some_and(|ttl| ttl <= 0) {
+            self.due().remove(&id);
+            return Ok(false);
+        }
+        let now = Instant::now();
+        let request = LeaseId { id };
+        let renewed: LeaseResponse = self.target.v3("lease/keepalive", &request).await?;
+        let mut ttl = renewed.ttl;
+        if ttl <= 0 {
+            ensure!(
+                !is_known,
+                "it has ended in the store with its keys, but not in etcd: run the import again"
+            );
+            ttl = theirs.unwrap_or_default();
+            let request = LeaseGrantRequest { ttl, id };
+            let _: Done = self.target.v3("lease/grant", &request).await?;
+        }
+        let period = Duration::from_secs(ttl.unsigned_abs()) / RENEWALS;
+        self.due().insert(id, now + period.min(LONGEST_PERIOD));
+        Ok(true)
+    }
+}

@@ -1,0 +1,134 @@
+//! The etcd that is copied, asked through its JSON gateway.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use berth_etcd3::auth::{AuthenticateResponse, Credentials};
+use berth_etcd3::json::Json;
+use berth_etcd3::kv::RangeResponse;
+use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
+use berth_etcd3::{Bytes, ResponseHeader};
+use berth_sdk::{ClientTls, EtcdClient, TlsFiles, V3Error, V3Stream};
+
+use super::{ALL, probe};
+use crate::args::ImportWords;
+use crate::exit::Failure;
+use crate::keys::kv::{Style, users};
+
+/// Longest wait for an answer: a large etcd takes seconds for a page.
+const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub(super) struct Source {
+    client: EtcdClient,
+    user: Option<Credentials>,
+    token: Arc<Mutex<Option<String>>>,
+}
+
+impl Source {
+    pub(super) fn new(args: &ImportWords) -> Result<Self, Failure> {
+        let files = TlsFiles {
+            ca: args.etcd_cacert.clone(),
+            cert: args.etcd_cert.clone(),
+            key: args.etcd_key.clone(),
+            insecure: false,
+        };
+        let tls = (!files.is_empty()).then(|| ClientTls::new(&files)).transpose()?;
+        let client = EtcdClient::from_list(&args.image.archive.to_string_lossy())?;
+        let user = args.etcd_user.as_deref().map(|user| {
+            let (name, password) = match user.split_once(':') {
+                Some((name, password)) => (name.to_owned(), password.to_owned()),
+                None => (user.to_owned(), users::ask(Style::Berth, "Password at etcd: ")?),
+            };
+            Ok::<_, Failure>(Credentials { name, password })
+        });
+        Ok(Self {
+            client: client
+                .with_tls(tls)
+                .with_limit(ANSWER_LIMIT)
+                .keeping_connections(),
+            user: user.transpose()?,
+            token: Arc::default(),
+        })
+    }
+
+    /// Gets a token, and says whether etcd wants one.
+    pub(super) async fn log_in(&self) -> Result<bool, V3Error> {
+        let Some(user) = &self.user else {
+            return Ok(false);
+        };
+        let token = match self.client.v3("auth/authenticate", user).await {
+            Ok(AuthenticateResponse { token, .. }) => Some(token),
+            Err(V3Error::Status { message, .. }) if message.ends_with("authentication is not enabled") => {
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        let is_wanted = token.is_some();
+        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+        Ok(is_wanted)
+    }
+
+    fn logged_in(&self) -> EtcdClient {
+        match &*self.token.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(token) => self.client.clone().with_token(token),
+            None => self.client.clone(),
+        }
+    }
+
+    /// Calls a method; etcd's tokens expire, so a refused one is replaced once.
+    pub(super) async fn call<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
+        match self.logged_in().v3(path, request).await {
+            Err(error) if error.is_token_refused() => {}
+            answer => return answer,
+        }
+        self.log_in().await?;
+        self.logged_in().v3(path, request).await
+    }
+
+    /// Its cluster, and its revision now.
+    pub(super) async fn header(&self) -> anyhow::Result<ResponseHeader> {
+        let answer = self.call::<RangeResponse>("kv/range", &probe()).await;
+        let hint = match &answer {
+            Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => {
+                " without --etcd-user"
+            }
+            Ok(_) | Err(_) => "",
+        };
+        let answer = answer.with_context(|| format!("cannot read from etcd{hint}"))?;
+        Ok(answer.header.unwrap_or_default())
+    }
+
+    /// The next answer of a watch on all keys, which is opened at `from` if there is none. After an error there is none.
+    pub(super) async fn changes(
+        &self,
+        watch: &mut Option<V3Stream>,
+        from: i64,
+    ) -> Result<WatchResponse, V3Error> {
+        let stream = match watch {
+            Some(stream) => stream,
+            None => {
+                // It finds a member that answers, and renews the token.
+                self.call::<RangeResponse>("kv/range", &probe()).await?;
+                let create_request = Some(WatchCreateRequest {
+                    key: Bytes::from_static(ALL),
+                    range_end: Bytes::from_static(ALL),
+                    start_revision: from,
+                    fragment: true,
+                    ..Default::default()
+                });
+                let request = WatchRequest {
+                    create_request,
+                    ..WatchRequest::default()
+                };
+                watch.insert(self.logged_in().v3_stream("watch", &request).await?)
+            }
+        };
+        let answer = stream.next().await;
+        if answer.is_err() {
+            *watch = None;
+        }
+        answer
+    }
+}

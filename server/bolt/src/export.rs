@@ -1,0 +1,72 @@
+//! Writes a snapshot as `etcdctl snapshot save` expects it.
+
+use std::io::{self, Write};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::file::{Layout, Writer};
+use crate::records::{History, KEY, Tables, Version};
+
+/// A snapshot that is laid out and can be written.
+#[derive(Debug)]
+pub struct Export<'a, H> {
+    tables: &'a Tables,
+    history: &'a H,
+    layout: Layout,
+}
+
+impl<'a, H: History> Export<'a, H> {
+    /// Lays the file out, which takes a pass over all versions.
+    ///
+    /// # Errors
+    /// A record of 4 GiB.
+    pub fn new(tables: &'a Tables, history: &'a H) -> io::Result<Self> {
+        let mut export = Self {
+            tables,
+            history,
+            layout: Layout::default(),
+        };
+        export.layout = export.pages(io::sink())?;
+        Ok(export)
+    }
+
+    /// The length of the database, without the checksum.
+    pub fn bytes(&self) -> u64 {
+        self.layout.bytes()
+    }
+
+    /// Writes the database, and gives the checksum that has to follow it.
+    ///
+    /// # Errors
+    /// The first one of `out`.
+    pub fn write(&self, out: impl Write) -> io::Result<[u8; 32]> {
+        let mut hashing = Hashing(out, Sha256::new());
+        self.pages(&mut hashing)?;
+        hashing.flush()?;
+        Ok(hashing.1.finalize().into())
+    }
+
+    fn pages(&self, out: impl Write) -> io::Result<Layout> {
+        let mut writer = Writer::new(out, self.layout)?;
+        writer.bucket(KEY, self.history.versions().map(Version::record))?;
+        for (name, records) in self.tables.buckets() {
+            writer.bucket(name, records)?;
+        }
+        writer.finish()
+    }
+}
+
+/// Takes the SHA-256 of what passes.
+pub(crate) struct Hashing<W>(pub(crate) W, pub(crate) Sha256);
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        self.1.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}

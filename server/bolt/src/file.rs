@@ -1,0 +1,50 @@
+//! The file format of bbolt, version 2: pages that form one B+ tree for each bucket.
+//!
+//! ```text
+//! page    id 8, kind 2, count 2, overflow 4          a node of more than a page has `overflow` further ones
+//! meta    magic 4, version 4, page size 4, flags 4, root 8, sequence 8, free list 8, pages 8, transaction 8, FNV-1a 8
+//! branch  count x (offset 4, key length 4, page 8), then the keys
+//! leaf    count x (flags 4, offset 4, key length 4, value length 4), then keys and values
+//! bucket  root 8, sequence 8                         the value of a leaf; with root 0 a leaf of its own follows
+//! ```
+//!
+//! Pages 0 and 1 are metas, and the later one counts. An offset counts from its element. bbolt writes numbers as its machine
+//! has them; here they are lowest first, as on amd64 and arm64.
+
+mod read;
+mod write;
+
+pub(crate) use read::{Bucket, Reader};
+pub(crate) use write::{Layout, Writer};
+
+const MAGIC: u32 = 0xED0C_DAED;
+const VERSION: u32 = 2;
+
+const BRANCH: u16 = 0x01;
+const LEAF: u16 = 0x02;
+const META: u16 = 0x04;
+const FREE_LIST: u16 = 0x10;
+
+/// The flag of a leaf's element whose value is a bucket.
+const IS_BUCKET: u32 = 0x01;
+
+/// The head of a page, an element of either kind, and the head of a bucket have the same length.
+const HEAD_BYTES: usize = 16;
+
+/// A meta behind the head of its page, without its checksum.
+const META_BYTES: usize = 56;
+
+/// So many bytes tell whether a file is one of bbolt.
+pub const MARK_BYTES: usize = HEAD_BYTES + 4;
+
+/// Whether a file with this beginning is one of bbolt.
+pub fn is_database(beginning: &[u8]) -> bool {
+    beginning.get(HEAD_BYTES..MARK_BYTES) == Some(&MAGIC.to_le_bytes())
+}
+
+/// FNV-1a with 64 bits, the checksum of a meta.
+fn checksum(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
+        (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+    })
+}

@@ -1,0 +1,208 @@
+//! Writes a file from front to back out of sorted keys, and holds one node for each level of a tree meanwhile.
+
+use std::io::{self, Write};
+
+use super::{BRANCH, FREE_LIST, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, checksum};
+
+const PAGE_BYTES: usize = 4096;
+
+/// The empty list of free pages follows the two metas, and the trees follow it.
+const FREE_LIST_PAGE: u64 = 2;
+
+/// What the metas say. They come first in the file, so it has to be laid out once before it is written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Layout {
+    root: u64,
+    pages: u64,
+}
+
+impl Layout {
+    /// The length of the file.
+    pub(crate) fn bytes(self) -> u64 {
+        self.pages * PAGE_BYTES as u64
+    }
+}
+
+#[derive(Debug)]
+struct Element {
+    key: Vec<u8>,
+    /// In a branch: the number of the child's page.
+    value: Vec<u8>,
+}
+
+/// A node that is not written yet.
+#[derive(Debug, Default)]
+struct Node {
+    elements: Vec<Element>,
+    bytes: usize,
+}
+
+impl Node {
+    fn push(&mut self, element: Element) {
+        self.bytes += element.bytes();
+        self.elements.push(element);
+    }
+}
+
+impl Element {
+    fn bytes(&self) -> usize {
+        HEAD_BYTES + self.key.len() + self.value.len()
+    }
+}
+
+/// A file in the making.
+#[derive(Debug)]
+pub(crate) struct Writer<W> {
+    out: W,
+    /// The number of the next page.
+    next: u64,
+    /// The open nodes of the tree that is being written, its leaf first.
+    levels: Vec<Node>,
+    buckets: Vec<Element>,
+}
+
+impl<W: Write> Writer<W> {
+    /// Begins a file. `layout` is what [`Writer::finish`] gave for the same contents.
+    pub(crate) fn new(mut out: W, layout: Layout) -> io::Result<Self> {
+        for page in 0..FREE_LIST_PAGE {
+            out.write_all(&padded(meta(page, layout)))?;
+        }
+        out.write_all(&padded(head(FREE_LIST_PAGE, FREE_LIST, 0, 0)))?;
+        Ok(Self {
+            out,
+            next: FREE_LIST_PAGE + 1,
+            levels: Vec::new(),
+            buckets: Vec::new(),
+        })
+    }
+
+    /// Writes a bucket. Its keys are not empty, and each is greater than the one before.
+    pub(crate) fn bucket(
+        &mut self,
+        name: &str,
+        entries: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
+    ) -> io::Result<()> {
+        let elements = entries.into_iter().map(|(key, value)| Element { key, value });
+        let root = self.tree(elements, 0)?;
+        self.buckets.push(Element {
+            key: name.into(),
+            value: [root.to_le_bytes(), [0; 8]].concat(),
+        });
+        Ok(())
+    }
+
+    /// Ends the file with the tree of its buckets.
+    pub(crate) fn finish(mut self) -> io::Result<Layout> {
+        let mut buckets = std::mem::take(&mut self.buckets);
+        buckets.sort_by(|a, b| a.key.cmp(&b.key));
+        let root = self.tree(buckets.into_iter(), IS_BUCKET)?;
+        Ok(Layout {
+            root,
+            pages: self.next,
+        })
+    }
+
+    /// Writes a tree, and gives the page of its root.
+    fn tree(&mut self, elements: impl Iterator<Item = Element>, flags: u32) -> io::Result<u64> {
+        self.levels = vec![Node::default()];
+        for element in elements {
+            self.add(0, element, flags)?;
+        }
+        let mut level = 0;
+        loop {
+            let node = std::mem::take(&mut self.levels[level]);
+            let link = self.node(level, node.elements, flags)?;
+            level += 1;
+            if level == self.levels.len() {
+                return Ok(link.1);
+            }
+            self.link(level, link, flags)?;
+        }
+    }
+
+    fn add(&mut self, level: usize, element: Element, flags: u32) -> io::Result<()> {
+        // bbolt panics when it rebalances below a branch with one child: the next branch begins with two.
+        let (least, held_back) = if level == 0 { (1, 0) } else { (3, 1) };
+        let node = &mut self.levels[level];
+        if node.elements.len() >= least && HEAD_BYTES + node.bytes + element.bytes() > PAGE_BYTES {
+            let mut full = std::mem::take(node).elements;
+            for held in full.split_off(full.len() - held_back) {
+                node.push(held);
+            }
+            let link = self.node(level, full, flags)?;
+            self.link(level + 1, link, flags)?;
+        }
+        self.levels[level].push(element);
+        Ok(())
+    }
+
+    /// Enters a node that was written into the level above it.
+    fn link(&mut self, level: usize, (key, page): (Vec<u8>, u64), flags: u32) -> io::Result<()> {
+        if level == self.levels.len() {
+            self.levels.push(Node::default());
+        }
+        let value = page.to_le_bytes().to_vec();
+        self.add(level, Element { key, value }, flags)
+    }
+
+    /// Writes a node, and gives its first key and its page.
+    fn node(&mut self, level: usize, elements: Vec<Element>, flags: u32) -> io::Result<(Vec<u8>, u64)> {
+        let mut table = Vec::with_capacity(elements.len() * HEAD_BYTES);
+        let mut data = Vec::with_capacity(PAGE_BYTES);
+        for (at, Element { key, value }) in elements.iter().enumerate() {
+            let offset = length((elements.len() - at) * HEAD_BYTES + data.len())?;
+            data.extend_from_slice(key);
+            if level == 0 {
+                let numbers = [flags, offset, length(key.len())?, length(value.len())?];
+                table.extend(numbers.into_iter().flat_map(u32::to_le_bytes));
+                data.extend_from_slice(value);
+            } else {
+                table.extend(
+                    [offset, length(key.len())?]
+                        .into_iter()
+                        .flat_map(u32::to_le_bytes),
+                );
+                table.extend_from_slice(value);
+            }
+        }
+        let pages = length((HEAD_BYTES + table.len() + data.len()).div_ceil(PAGE_BYTES))?;
+        let count = u16::try_from(elements.len()).map_err(io::Error::other)?;
+        let page = self.next;
+        let head = head(page, if level == 0 { LEAF } else { BRANCH }, count, pages - 1);
+        self.out.write_all(&padded([head, table, data].concat()))?;
+        self.next += u64::from(pages);
+        let first = elements.into_iter().next();
+        Ok((first.map(|first| first.key).unwrap_or_default(), page))
+    }
+}
+
+fn length(bytes: usize) -> io::Result<u32> {
+    u32::try_from(bytes).map_err(io::Error::other)
+}
+
+fn head(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
+    let mut head = page.to_le_bytes().to_vec();
+    head.extend([kind, count].into_iter().flat_map(u16::to_le_bytes));
+    head.extend(overflow.to_le_bytes());
+    head
+}
+
+/// The number of its page is also that of its transaction, as bbolt has it in a new file.
+fn meta(page: u64, layout: Layout) -> Vec<u8> {
+    let mut meta = head(page, META, 0, 0);
+    let page_bytes = length(PAGE_BYTES).unwrap_or_default();
+    meta.extend(
+        [MAGIC, VERSION, page_bytes, 0]
+            .into_iter()
+            .flat_map(u32::to_le_bytes),
+    );
+    let numbers = [layout.root, 0, FREE_LIST_PAGE, layout.pages, page];
+    meta.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+    meta.extend(checksum(&meta[HEAD_BYTES..]).to_le_bytes());
+    meta
+}
+
+fn padded(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES), 0);
+    bytes
+}

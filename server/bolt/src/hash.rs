@@ -1,0 +1,48 @@
+//! The hashes of Maintenance: CRC-32C over names of buckets and their records.
+
+use std::collections::HashSet;
+
+use crc32c::crc32c_append;
+
+use crate::records::{History, KEY, Record, Tables, Version};
+
+fn append(hash: u32, (key, value): Record) -> u32 {
+    crc32c_append(crc32c_append(hash, &key), &value)
+}
+
+/// What etcd's HashKV answers for `revision`, which is not below `compacted`.
+///
+/// etcd counts all versions after the compaction, and of the older ones those that are still current at `revision`. If no key
+/// exists at `revision`, it counts all older puts that the compaction has left.
+pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) -> u32 {
+    let is_old = |version: &Version| compacted.is_some_and(|compacted| version.main <= compacted);
+    let versions = || history.versions().take_while(|version| version.main <= revision);
+    let mut replaced = HashSet::new();
+    let mut keys = 0_i64;
+    for version in versions() {
+        if is_old(&version) {
+            keys += i64::from(!version.is_tombstone);
+        } else if compacted.is_some() {
+            keys += i64::from(version.kv.version == 1) - i64::from(version.is_tombstone);
+            replaced.insert(version.kv.key);
+        }
+    }
+    let is_current = |version: &Version| keys == 0 || !replaced.contains(&version.kv.key);
+    let counted =
+        versions().filter(|version| !is_old(version) || !version.is_tombstone && is_current(version));
+    counted
+        .map(Version::record)
+        .fold(crc32c::crc32c(KEY.as_bytes()), append)
+}
+
+/// A hash of all buckets, equal on members that have applied the same entries. etcd's also covers its members and versions, so
+/// the two cannot be compared.
+pub fn hash(tables: &Tables, history: &impl History) -> u32 {
+    let keys = history.versions().map(Version::record);
+    let hash = keys.fold(crc32c::crc32c(KEY.as_bytes()), append);
+    tables.buckets().into_iter().fold(hash, |hash, (name, records)| {
+        records
+            .into_iter()
+            .fold(crc32c_append(hash, name.as_bytes()), append)
+    })
+}

@@ -1,0 +1,140 @@
+//! Reads a snapshot of etcd 3.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Seek, SeekFrom};
+
+use prost::Message;
+use sha2::{Digest as _, Sha256};
+
+use crate::error::ReadError;
+use crate::export::Hashing;
+use crate::file::{Bucket, Reader};
+use crate::records::{
+    AUTH, ENABLED, FINISHED, KEY, LEASE, META, ROLES, SCHEDULED, Tables, USERS, Version, read_revision,
+};
+
+/// A database is a multiple of this long, which tells whether a checksum follows it.
+const SECTOR_BYTES: u64 = 512;
+const CHECKSUM_BYTES: u64 = 32;
+
+/// So much of a damaged record's key stands in the error.
+const SHOWN_BYTES: usize = 64;
+
+/// A snapshot of which all but the keys is read.
+#[derive(Debug)]
+pub struct Import<R> {
+    reader: Reader<R>,
+    buckets: BTreeMap<Vec<u8>, Bucket>,
+    /// Leases, users, roles and the compaction. etcd may not have finished that: older versions can still be among the keys.
+    pub tables: Tables,
+    /// The revision of the store.
+    pub revision: i64,
+    /// The SHA-256 of the database.
+    pub digest: [u8; 32],
+}
+
+impl<R: Read + Seek> Import<R> {
+    /// Opens a snapshot. With `skip_hash_check` it may lack its checksum, as a copy out of a data directory does; one that is
+    /// there has to match all the same.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn open(mut file: R, skip_hash_check: bool) -> Result<Self, ReadError> {
+        let length = file.seek(SeekFrom::End(0))?;
+        let has_checksum = length % SECTOR_BYTES == CHECKSUM_BYTES;
+        let bytes = length - if has_checksum { CHECKSUM_BYTES } else { 0 };
+        file.rewind()?;
+        let mut hashing = Hashing(io::sink(), Sha256::new());
+        io::copy(&mut file.by_ref().take(bytes), &mut hashing)?;
+        let digest: [u8; 32] = hashing.1.finalize().into();
+        let mut checksum = Vec::new();
+        file.by_ref().take(CHECKSUM_BYTES).read_to_end(&mut checksum)?;
+        // It comes first because it tells best that a file is cut off.
+        let mut reader = Reader::new(file, bytes)?;
+        if has_checksum && checksum != digest {
+            return Err(ReadError::Checksum);
+        }
+        if !has_checksum && !skip_hash_check {
+            return Err(ReadError::NoChecksum);
+        }
+        let buckets = reader.buckets()?;
+        if [KEY, META]
+            .iter()
+            .any(|name| !buckets.contains_key(name.as_bytes()))
+        {
+            return Err(ReadError::Foreign);
+        }
+        let mut import = Self {
+            reader,
+            buckets,
+            tables: Tables::default(),
+            revision: 0,
+            digest,
+        };
+        import.tables = import.read_tables()?;
+        // A compaction may have left no version of the last revisions.
+        let mut revision = import.tables.compacted.unwrap_or(1).max(1);
+        import.each(KEY, |key, _| {
+            read_revision(key).map(|(main, ..)| revision = revision.max(main))
+        })?;
+        import.revision = revision;
+        Ok(import)
+    }
+
+    /// Gives all versions in the order of their revisions, until `take` says that one cannot be by returning false.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn versions(mut self, mut take: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
+        self.each(KEY, |key, value| {
+            let version = Version::of_record(key, value)?;
+            // `etcdutl snapshot restore --bump-revision` leaves an empty record.
+            (value.is_empty() || take(version)).then_some(())
+        })
+    }
+
+    fn read_tables(&mut self) -> Result<Tables, ReadError> {
+        let mut tables = Tables::default();
+        self.each(META, |key, value| {
+            if [SCHEDULED, FINISHED].contains(&key) {
+                tables.compacted = tables.compacted.max(Some(read_revision(value)?.0));
+            }
+            Some(())
+        })?;
+        self.each(AUTH, |key, value| {
+            if key == ENABLED {
+                tables.is_guarded = [[0], [1]].iter().position(|flag| flag == value)? == 1;
+            }
+            Some(())
+        })?;
+        tables.leases = self.messages(LEASE)?;
+        tables.users = self.messages(USERS)?;
+        tables.roles = self.messages(ROLES)?;
+        Ok(tables)
+    }
+
+    fn messages<M: Message + Default>(&mut self, bucket: &'static str) -> Result<Vec<M>, ReadError> {
+        let mut messages = Vec::new();
+        self.each(bucket, |_, value| {
+            M::decode(value).map(|one| messages.push(one)).ok()
+        })?;
+        Ok(messages)
+    }
+
+    /// Gives the records of a bucket, if there is one; `take` returns none for a damaged record.
+    fn each(
+        &mut self,
+        bucket: &'static str,
+        mut take: impl FnMut(&[u8], &[u8]) -> Option<()>,
+    ) -> Result<(), ReadError> {
+        let Some(found) = self.buckets.get(bucket.as_bytes()) else {
+            return Ok(());
+        };
+        self.reader.each(found, |key, value| {
+            take(key, value).ok_or_else(|| ReadError::Record {
+                bucket,
+                key: key[..key.len().min(SHOWN_BYTES)].to_vec(),
+            })
+        })
+    }
+}

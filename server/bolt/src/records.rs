@@ -1,0 +1,194 @@
+//! What etcd keeps in its buckets.
+//!
+//! ```text
+//! key        main revision 8, `_`, sub revision 8, and `t` for a delete  ->  mvccpb.KeyValue
+//! meta       scheduledCompactRev, finishedCompactRev                     ->  a revision as above
+//! lease      id 8                                                        ->  leasepb.Lease
+//! auth       authEnabled -> 0 or 1; authRevision -> 8 bytes
+//! authUsers  name                                                        ->  authpb.User
+//! authRoles  name                                                        ->  authpb.Role
+//! ```
+//!
+//! Numbers are highest first. The other buckets describe the old cluster and its alarms, which a restore leaves behind.
+
+use berth_etcd3::auth::Permission;
+use berth_etcd3::kv::KeyValue;
+use prost::Message;
+
+pub(crate) const KEY: &str = "key";
+pub(crate) const META: &str = "meta";
+pub(crate) const LEASE: &str = "lease";
+pub(crate) const AUTH: &str = "auth";
+pub(crate) const USERS: &str = "authUsers";
+pub(crate) const ROLES: &str = "authRoles";
+
+/// etcd's tools expect these to be there.
+const EMPTY: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
+
+pub(crate) const SCHEDULED: &[u8] = b"scheduledCompactRev";
+pub(crate) const FINISHED: &[u8] = b"finishedCompactRev";
+pub(crate) const ENABLED: &[u8] = b"authEnabled";
+const AUTH_REVISION: &[u8] = b"authRevision";
+
+const TOMBSTONE: u8 = b't';
+
+/// A key of a bucket with its value.
+pub(crate) type Record = (Vec<u8>, Vec<u8>);
+
+/// One put or delete of a key.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Version {
+    /// The revision that made it.
+    pub main: i64,
+    /// Its place among the changes of that revision.
+    pub sub: i64,
+    /// Whether it is a delete, of which only the key counts.
+    pub is_tombstone: bool,
+    /// The key as it was then.
+    pub kv: KeyValue,
+}
+
+/// The versions of all keys at one moment.
+pub trait History {
+    /// In the order of their revisions, and the same at every call. Of the versions up to the compaction there is one at most
+    /// for each key: its last, and a delete only if it was made at the compacted revision itself.
+    fn versions(&self) -> impl Iterator<Item = Version>;
+}
+
+/// Everything in a snapshot but the keys.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Tables {
+    /// The revision of the last compaction, if there was one.
+    pub compacted: Option<i64>,
+    /// The leases; their keys name them.
+    pub leases: Vec<Lease>,
+    /// Whether clients have to log in.
+    pub is_guarded: bool,
+    /// The users.
+    pub users: Vec<User>,
+    /// The roles.
+    pub roles: Vec<Role>,
+}
+
+/// `leasepb.Lease`, without the time that was left at a checkpoint.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Lease {
+    /// Its id.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// The seconds that were granted.
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+}
+
+/// `authpb.User`.
+#[derive(Clone, PartialEq, Message)]
+pub struct User {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The hash of its password, by bcrypt.
+    #[prost(string, tag = "2")]
+    pub password: String,
+    /// The names of its roles, sorted.
+    #[prost(string, repeated, tag = "3")]
+    pub roles: Vec<String>,
+    /// Absent before etcd 3.4.
+    #[prost(message, optional, tag = "4")]
+    pub options: Option<UserOptions>,
+}
+
+/// `authpb.UserAddOptions`.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct UserOptions {
+    /// The user logs in with a certificate only.
+    #[prost(bool, tag = "1")]
+    pub no_password: bool,
+}
+
+/// `authpb.Role`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Role {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Its rights, sorted by their keys.
+    #[prost(message, repeated, tag = "2")]
+    pub permissions: Vec<Permission>,
+}
+
+impl Version {
+    /// What etcd stores for it.
+    pub(crate) fn record(self) -> Record {
+        let mut key = revision_key(self.main, self.sub);
+        if !self.is_tombstone {
+            return (key, self.kv.encode_to_vec());
+        }
+        key.push(TOMBSTONE);
+        let bare = KeyValue {
+            key: self.kv.key,
+            ..KeyValue::default()
+        };
+        (key, bare.encode_to_vec())
+    }
+
+    pub(crate) fn of_record(key: &[u8], value: &[u8]) -> Option<Self> {
+        let (main, sub, mark) = read_revision(key)?;
+        let is_tombstone = match mark {
+            [] => false,
+            [TOMBSTONE] => true,
+            _ => return None,
+        };
+        let kv = KeyValue::decode(value).ok()?;
+        Some(Self {
+            main,
+            sub,
+            is_tombstone,
+            kv,
+        })
+    }
+}
+
+fn revision_key(main: i64, sub: i64) -> Vec<u8> {
+    [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
+}
+
+/// The main and the sub revision, and what follows them.
+pub(crate) fn read_revision(bytes: &[u8]) -> Option<(i64, i64, &[u8])> {
+    let (main, rest) = bytes.split_first_chunk()?;
+    let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
+    let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
+    (main >= 0 && sub >= 0).then_some((main, sub, rest))
+}
+
+impl Tables {
+    /// All buckets but that of the keys, with their records in order.
+    pub(crate) fn buckets(&self) -> Vec<(&'static str, Vec<Record>)> {
+        let compacted = self.compacted.iter().flat_map(|compacted| {
+            [FINISHED, SCHEDULED].map(|name| (name.to_vec(), revision_key(*compacted, 0)))
+        });
+        let auth = vec![
+            (ENABLED.to_vec(), vec![u8::from(self.is_guarded)]),
+            // etcd takes a token of revision 0 for none.
+            (AUTH_REVISION.to_vec(), 1_u64.to_be_bytes().to_vec()),
+        ];
+        let mut buckets = vec![
+            (META, compacted.collect()),
+            (LEASE, sorted(&self.leases, |lease| lease.id.to_be_bytes().into())),
+            (AUTH, auth),
+            (USERS, sorted(&self.users, |user| user.name.clone().into())),
+            (ROLES, sorted(&self.roles, |role| role.name.clone().into())),
+        ];
+        buckets.extend(EMPTY.map(|name| (name, Vec::new())));
+        buckets
+    }
+}
+
+fn sorted<M: Message>(messages: &[M], key: impl Fn(&M) -> Vec<u8>) -> Vec<Record> {
+    let mut records: Vec<Record> = messages
+        .iter()
+        .map(|one| (key(one), one.encode_to_vec()))
+        .collect();
+    records.sort();
+    records
+}

@@ -1,0 +1,202 @@
+//! Snapshots that etcd made, snapshots made here, and damaged ones.
+
+#[path = "../../../tests/fuzz/mutate.rs"]
+mod mutate;
+
+use std::io::Cursor;
+
+use berth_etcd3::kv::KeyValue;
+
+use super::*;
+use mutate::{Mutator, Naming, corpus, rounds};
+
+impl History for Vec<Version> {
+    fn versions(&self) -> impl Iterator<Item = Version> {
+        self.iter().cloned()
+    }
+}
+
+fn read(file: &[u8], skip_hash_check: bool) -> Result<(Tables, Vec<Version>, i64), ReadError> {
+    let import = Import::open(Cursor::new(file), skip_hash_check)?;
+    let (tables, revision, mut versions) = (import.tables.clone(), import.revision, Vec::new());
+    import.versions(|version| {
+        versions.push(version);
+        true
+    })?;
+    Ok((tables, versions, revision))
+}
+
+fn written(tables: &Tables, versions: &Vec<Version>) -> Vec<u8> {
+    let export = Export::new(tables, versions).unwrap();
+    let mut file = Vec::new();
+    let checksum = export.write(&mut file).unwrap();
+    assert_eq!(file.len() as u64, export.bytes());
+    file.extend(checksum);
+    file
+}
+
+fn puts(count: i64, bytes: impl Fn(i64) -> usize) -> Vec<Version> {
+    let put = |main: i64| Version {
+        main,
+        sub: 0,
+        is_tombstone: false,
+        kv: KeyValue {
+            key: format!("k{main}").into_bytes().into(),
+            create_revision: main,
+            mod_revision: main,
+            version: 1,
+            value: vec![b'v'; bytes(main)].into(),
+            lease: 0,
+        },
+    };
+    (2..count + 2).map(put).collect()
+}
+
+#[test]
+fn snapshots_of_etcd_are_read_and_have_its_hashes() {
+    for (name, file) in corpus("bolt") {
+        let (tables, versions, revision) = read(&file, false).unwrap();
+        assert_eq!((revision, tables.compacted), (13, Some(6)), "{name}");
+        assert_eq!(tables.leases, [Lease { id: 7, ttl: 600 }], "{name}");
+        assert!(tables.is_guarded, "{name}");
+        let users = tables.users.iter().map(|user| (&*user.name, user.roles.concat()));
+        assert_eq!(
+            users.collect::<Vec<_>>(),
+            [("cert", "app".into()), ("root", "root".into())]
+        );
+        assert_eq!(tables.roles[0].permissions[0].range_end[..], *b"app0", "{name}");
+        // What `etcdctl endpoint hashkv --rev` said, with 3.4.23 and with 3.5.1.
+        for (at, hash) in [
+            (7, 2_376_216_130),
+            (8, 3_916_847_464),
+            (9, 1_238_071_057),
+            (13, 3_550_872_000),
+        ] {
+            assert_eq!(hash_kv(&versions, tables.compacted, at), hash, "{name} at {at}");
+        }
+        let again = read(&written(&tables, &versions), false).unwrap();
+        assert_eq!(again, (tables, versions, revision), "{name}");
+    }
+}
+
+#[test]
+fn trees_of_every_shape_are_read_back() {
+    // With a leaf for each version, a branch is full at 99, and the one above it at about 99 times 98.
+    for count in [0, 1, 2, 98, 99, 100, 101, 197, 198, 199] {
+        let versions = puts(count, |_| 2100);
+        let file = written(&Tables::default(), &versions);
+        assert_eq!(read(&file, false).unwrap().1, versions, "{count}");
+    }
+    for versions in [
+        puts(10_000, |_| 2100),
+        puts(300, |main| (main * main % 9001).try_into().unwrap()),
+    ] {
+        let file = written(&Tables::default(), &versions);
+        assert!(read(&file[..file.len() - 32], true).unwrap().1 == versions);
+    }
+}
+
+#[test]
+fn the_hash_of_everything_covers_the_tables() {
+    let versions = puts(2, |_| 1);
+    let leased = Tables {
+        leases: vec![Lease { id: 1, ttl: 5 }],
+        ..Tables::default()
+    };
+    assert_ne!(hash(&leased, &versions), hash(&Tables::default(), &versions));
+    assert_ne!(hash(&leased, &versions), hash(&leased, &puts(2, |_| 2)));
+}
+
+#[test]
+fn damage_is_named() {
+    // Its pages: two metas, the free list, three leaves of keys, their branch, and so on.
+    let file = written(&Tables::default(), &puts(3, |_| 2100));
+    let bare = &file[..file.len() - 32];
+    let said = |file: &[u8], skip| read(file, skip).unwrap_err().to_string();
+    let changed = |file: &[u8], at: usize, byte: u8| {
+        let mut file = file.to_vec();
+        file[at] = byte;
+        said(&file, true)
+    };
+    let page = |number: usize| number * 4096;
+    for (found, wanted) in [
+        (said(&[0; 4096], true), "it is no snapshot of etcd"),
+        (said(&[], true), "it is cut off: it has 0 of 80 bytes"),
+        (said(&file[..page(5)], false), "it is cut off: it has 20480 of"),
+        (said(bare, false), "it has no checksum at its end"),
+        (
+            changed(&file, page(4) + 100, 0),
+            "the checksum at its end does not match",
+        ),
+        (
+            changed(bare, page(1) + 40, 9),
+            "page 1 is damaged: its checksum does not match",
+        ),
+        (
+            changed(bare, page(4), 9),
+            "page 4 is damaged: it has the number of another page",
+        ),
+        (
+            changed(bare, page(4) + 8, 9),
+            "page 4 is damaged: it is neither a branch nor a leaf",
+        ),
+        (
+            changed(bare, page(4) + 11, 9),
+            "page 4 is damaged: it has more elements than room",
+        ),
+        (
+            changed(bare, page(4) + 31, 9),
+            "page 4 is damaged: an element lies outside",
+        ),
+        (
+            changed(bare, page(4) + 39, 1),
+            "page 4 is damaged: its keys are out of order",
+        ),
+        (changed(bare, page(4) + 40, b'x'), "of the bucket key is damaged"),
+        (
+            changed(bare, page(6) + 24, 6),
+            "page 6 is damaged: it is used twice",
+        ),
+        (
+            changed(bare, page(6) + 24, 99),
+            "page 99 is damaged: it lies beyond the end",
+        ),
+    ] {
+        assert!(found.contains(wanted), "{found:?} instead of {wanted:?}");
+    }
+}
+
+#[test]
+fn fuzz_any_file_is_read_or_refused() {
+    let mut seeds: Vec<Vec<u8>> = corpus("bolt").into_iter().map(|(_, file)| file).collect();
+    seeds.push(written(&Tables::default(), &puts(8, |_| 900)));
+    seeds.iter_mut().for_each(|file| file.truncate(file.len() - 32));
+    let mut mutator = Mutator::new("bolt", seeds.clone(), &[], 1 << 17);
+    let (mut sound, mut refused) = (0, 0);
+    for round in 0..rounds(2000) {
+        let mut input = mutator.next();
+        if !mutator.noise.once_in(4) {
+            // A change that moves the pages is refused at once; these hit the heads and tables of nodes.
+            let noise = &mut mutator.noise;
+            input.clone_from(noise.pick(&seeds));
+            for _ in 0..=noise.below(3) {
+                let reach = *noise.pick(&[16, 64, 600]);
+                let at = noise.below(input.len() / 4096) * 4096 + noise.below(reach);
+                let bytes = noise.edge().to_le_bytes();
+                let length = *noise.pick(&[1, 2, 4, 8]);
+                input[at..at + length].copy_from_slice(&bytes[..length]);
+            }
+        }
+        let _naming = Naming { round, input: &input };
+        match read(&input, true) {
+            Ok((_, versions, revision)) => {
+                assert!(versions.is_sorted_by_key(|version| (version.main, version.sub)));
+                assert!(versions.iter().all(|version| version.main <= revision));
+                sound += 1;
+            }
+            Err(ReadError::File(error)) => panic!("damage is blamed on the system: {error}"),
+            Err(_) => refused += 1,
+        }
+    }
+    assert!(sound > 0 && refused > 0, "{sound} were read, {refused} refused");
+}

@@ -1,0 +1,158 @@
+//! Between the state and etcd's snapshots, which hold all of v3 and the users, and nothing of v2.
+
+use berth_bolt::{History, Import, Lease, ReadError, Tables, UserOptions};
+use berth_etcd3::kv::KeyValue;
+use berth_mvcc::{Builder, Keyspace, MAX_LEASE_SECONDS};
+use berth_store::{Auth, GUEST, NO_PASSWORD, ROOT, Store, UserChange, View};
+use std::collections::BTreeMap;
+use std::io::{Read, Seek};
+
+/// Why no state can be made of a snapshot of etcd.
+#[derive(Debug, thiserror::Error)]
+pub enum EtcdSnapshotError {
+    /// The file is damaged.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// Its revisions or leases cannot be.
+    #[error(transparent)]
+    Keys(#[from] berth_mvcc::Invalid),
+    /// A user or a role is beyond a limit of Berth, or contradicts the others.
+    #[error("cannot take over {what}: {}", refusal.text())]
+    Users {
+        /// Which one.
+        what: String,
+        /// What a client would be told.
+        refusal: berth_etcd3::Error,
+    },
+}
+
+/// The keys of a state as etcd would store them.
+pub(crate) struct Stored<'a>(pub(crate) &'a Keyspace);
+
+impl Stored<'_> {
+    /// The revision of the last compaction, if there was one.
+    pub(crate) fn compacted(&self) -> Option<i64> {
+        Some(self.0.compacted()).filter(|compacted| *compacted > 0)
+    }
+}
+
+impl History for Stored<'_> {
+    fn versions(&self) -> impl Iterator<Item = berth_bolt::Version> {
+        let compacted = self.0.compacted();
+        // Nested transactions can change a key twice in the compacted revision, and etcd keeps the second.
+        let changes = self.0.changes_since(compacted).map(|change| &change.version);
+        let changes = changes.take_while(|version| version.modified() == compacted);
+        let last: BTreeMap<&[u8], u32> = changes.map(|version| (version.key(), version.order())).collect();
+        let kept = self.0.versions().filter(move |version| {
+            version.modified() != compacted || last.get(version.key()) == Some(&version.order())
+        });
+        kept.map(|version| berth_bolt::Version {
+            main: version.modified(),
+            sub: version.order().into(),
+            is_tombstone: version.is_tombstone(),
+            kv: version.message(),
+        })
+    }
+}
+
+/// All but the keys of a state, as etcd would store it.
+pub(crate) fn tables(view: &View) -> Tables {
+    let auth = view.auth();
+    let leases = view.v3().leases();
+    let role = |name: &str| berth_bolt::Role {
+        name: name.to_owned(),
+        permissions: auth.permissions_of(name).unwrap_or_default().to_vec(),
+    };
+    Tables {
+        compacted: Stored(view.v3()).compacted(),
+        leases: leases.map(|(id, lease)| Lease { id, ttl: lease.ttl }).collect(),
+        is_guarded: auth.is_enabled(),
+        users: users(auth),
+        roles: auth.role_names().into_iter().map(role).collect(),
+    }
+}
+
+fn users(auth: &Auth) -> Vec<berth_bolt::User> {
+    let user = |user: berth_store::User| {
+        let no_password = user.hash == NO_PASSWORD;
+        let mut roles = user.roles.unwrap_or_default();
+        roles.sort();
+        berth_bolt::User {
+            name: user.name,
+            password: if no_password { String::new() } else { user.hash },
+            roles,
+            options: Some(UserOptions { no_password }),
+        }
+    };
+    auth.shown_users().map(user).collect()
+}
+
+/// The state in a snapshot of etcd, and the SHA-256 of that. Blocks.
+pub(super) fn read(
+    file: impl Read + Seek,
+    skip_hash_check: bool,
+) -> Result<(Store, [u8; 32]), EtcdSnapshotError> {
+    let import = Import::open(file, skip_hash_check)?;
+    let mut store = Store::default();
+    take_users(&mut store, &import.tables)?;
+    let mut builder = Builder::new(import.revision, import.tables.compacted.unwrap_or(0), 0)?;
+    for lease in &import.tables.leases {
+        builder.lease(lease.id, lease.ttl.clamp(1, MAX_LEASE_SECONDS), None)?;
+    }
+    let digest = import.digest;
+    import.versions(|version| {
+        let kv = match version.kv {
+            KeyValue { key, .. } if version.is_tombstone => KeyValue {
+                key,
+                mod_revision: version.main,
+                ..KeyValue::default()
+            },
+            kv if kv.mod_revision == version.main && kv.version > 0 => kv,
+            KeyValue { .. } => return false,
+        };
+        u32::try_from(version.sub).is_ok_and(|order| builder.version(&kv, order).is_ok())
+    })?;
+    store.set_v3(builder.finish());
+    Ok((store, digest))
+}
+
+fn take_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotError> {
+    let mut make = |kind: &str, name: &str, change| {
+        store
+            .change_users(&change)
+            .map_err(|refusal| EtcdSnapshotError::Users {
+                what: format!("the {kind} {name:?}"),
+                refusal,
+            })
+    };
+    let is_role = |name: &str| tables.roles.iter().any(|role| role.name == name);
+    for berth_bolt::Role { name, permissions } in &tables.roles {
+        make("role", name, UserChange::AddRole(name.clone()))?;
+        for permission in permissions {
+            make(
+                "role",
+                name,
+                UserChange::GrantPermission(name.clone(), permission.clone()),
+            )?;
+        }
+    }
+    for user in &tables.users {
+        let has_none = user.password.is_empty() || user.options.is_some_and(|options| options.no_password);
+        let hash = if has_none { NO_PASSWORD } else { &user.password };
+        let (name, hash) = (user.name.clone(), hash.to_owned());
+        make("user", &user.name, UserChange::AddUser { name, hash })?;
+        // A role that is not there permits nothing in etcd.
+        for role in user.roles.iter().filter(|role| *role == ROOT || is_role(role)) {
+            let (name, role) = (user.name.clone(), role.clone());
+            make("user", &user.name, UserChange::GrantRole { user: name, role })?;
+        }
+    }
+    if tables.is_guarded {
+        // Without a role of that name, the switch would make one that opens v2 to everybody.
+        if !is_role(GUEST) {
+            make("role", GUEST, UserChange::AddRole(GUEST.to_owned()))?;
+        }
+        make("user", ROOT, UserChange::Enable)?;
+    }
+    Ok(())
+}
