@@ -62,6 +62,7 @@ mod registration_leases;
 mod registration_services;
 mod registration_starts;
 mod registration_stops;
+mod registration_v3;
 mod registration_why;
 mod registry;
 mod registry_formats;

@@ -404,7 +404,7 @@ const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     (
         "skydns",
         RegistryLayout::Skydns,
-        "Records of SkyDNS for the domain skydns.local",
+        "Records of SkyDNS and CoreDNS for the domain skydns.local",
     ),
     (
         "registrator",
@@ -414,7 +414,7 @@ const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     (
         "traefik",
         RegistryLayout::Traefik,
-        "Backends and frontends of traefik 1",
+        "Backends and frontends of traefik 1, services and routers of traefik 2 and 3",
     ),
 ];
 

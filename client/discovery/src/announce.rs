@@ -17,15 +17,17 @@
 //! So it does not matter which news was lost while the store was away or the engine restarted.
 //!
 //! Where the store knows transactions, all writes about a container are one, and all keys of the engine share one lease. With other
-//! stores each key is written and renewed by itself.
+//! stores each key is written and renewed by itself. Some layouts also go into the keyspace of v3 (`v3.rs`).
 
 mod decide;
+mod directories;
 mod documents;
 mod fencing;
 mod host;
 mod instances;
 mod known;
 mod layouts;
+mod looks;
 mod made;
 mod registered_keys;
 mod remarks;
@@ -35,20 +37,18 @@ mod single_writes;
 mod texts;
 mod traefik;
 mod transactions;
+mod v3;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_sdk::{DeleteOptions, EtcdClient, GetOptions, SdkError};
-use berth_wire::etcd::{Event, Node};
+use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::error_codes::KEY_NOT_FOUND;
-use crate::follow::{EventOrGap, Events};
+use crate::follow::Events;
 use crate::layout::RegistryLayout;
 use decide::{Wanted, decide, given_up};
 use documents::instance_documents;
@@ -57,7 +57,7 @@ pub use fencing::{Fences, Fencing};
 pub use host::{engine_url, hostname};
 use instances::wanted;
 pub use instances::{SHORT_ID, parse_place, why_unreachable};
-use known::{KnownKeys, StoredKey, Write, directory_of};
+use known::{KnownKeys, Write, directory_of};
 use layouts::{HostSettings, own_keys};
 use made::{ContainerKeys, Made};
 pub use registered_keys::RegisteredKeys;
@@ -65,6 +65,7 @@ use remarks::Remarks;
 use rhythm::until_together;
 pub use service_settings::{is_of_service, why_no_segment};
 use transactions::Lists;
+use v3::V3Writer;
 
 /// Refreshes in one life of a key: two may fail before it goes.
 const REFRESHES_PER_LIFE: u32 = 3;
@@ -74,9 +75,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest pause while the store is away, also bounded by the time between two refreshes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-
-/// Pause before the next try to hear of changes when one has failed.
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// Longest wait for one answer: a member that hangs must not cost the lives of all keys.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
@@ -89,12 +87,6 @@ const WITHDRAW_LIMIT: Duration = Duration::from_secs(3);
 
 /// Decisions of one round. Each that meets something unknown learns it; where others are always faster, a pause comes first.
 const TRIES: usize = 8;
-
-/// Empty directories that are removed at once.
-const REMOVED_AT_ONCE: usize = 64;
-
-/// Directories that are looked at in each period, in turn: what is deleted by hand comes back.
-const LOOKED_AT: usize = 10;
 
 /// What becomes of the keys when the engine ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,11 +249,16 @@ impl Announcer {
                 .as_mut()
                 .map_or_else(|| Arc::clone(all), |fencing| fencing.admitted(all))
         };
+        let v3 = V3Writer::start(&self);
         let parting = loop {
             let containers = Arc::clone(&running.borrow_and_update());
             self.remarks.tell(&containers, &self.layouts);
-            let round = self.round(&admitted(&mut fencing, &containers)).await;
+            let own = admitted(&mut fencing, &containers);
+            let round = self.round(&own).await;
             self.confirm(containers, round.is_ok());
+            if round.is_ok() {
+                v3.follow(&self, own);
+            }
             let rest = match round {
                 Ok(settled) => {
                     if std::mem::take(&mut away) {
@@ -306,7 +303,17 @@ impl Announcer {
             }
             Ok(KeysAtShutdown::TakeKeys) | Err(_) => Arc::default(),
         };
-        if !matches!(timeout(WITHDRAW_LIMIT, self.part(&last)).await, Ok(Ok(()))) {
+        self.withdraw(last, v3).await;
+    }
+
+    /// Leaves the keys of these containers in both keyspaces, and no others.
+    async fn withdraw(&mut self, last: Registrations, v3: V3Writer) {
+        v3.follow(self, Arc::clone(&last));
+        let (parted, _) = tokio::join!(
+            timeout(WITHDRAW_LIMIT, self.part(&last)),
+            timeout(WITHDRAW_LIMIT, v3.end())
+        );
+        if !matches!(parted, Ok(Ok(()))) {
             tracing::warn!("the store does not answer, the keys are left to their TTL");
         }
     }
@@ -462,101 +469,6 @@ impl Announcer {
         Ok(())
     }
 
-    /// Looks at the next few directories with keys of this engine, or with such that stand in their way.
-    async fn look_around(&mut self) -> Result<(), StoreUnavailable> {
-        let directories = self.known.directories();
-        let next = directories.iter().filter(|name| **name > self.looked_at);
-        let most = LOOKED_AT.min(directories.len());
-        let next: Vec<String> = next.chain(&directories).take(most).cloned().collect();
-        for directory in next {
-            self.look(&directory).await?;
-            self.looked_at = directory;
-        }
-        Ok(())
-    }
-
-    /// Learns what stands in the way of a write.
-    async fn look_for(&mut self, key: &str) -> Result<(), StoreUnavailable> {
-        if self.look(directory_of(key)).await? == 0 {
-            // Who may not read would try for ever.
-            self.known.refused.insert(key.to_owned());
-        }
-        Ok(())
-    }
-
-    /// Learns what is below a directory, and returns the index of the store; 0 when it may not be read.
-    async fn look(&mut self, directory: &str) -> Result<u64, StoreUnavailable> {
-        self.settled = None;
-        let options = GetOptions {
-            recursive: true,
-            ..GetOptions::default()
-        };
-        let mut found = BTreeMap::new();
-        let index = match self.store.get(directory, options).await {
-            Ok(answer) => {
-                collect(answer.event.node, &mut found);
-                answer.index
-            }
-            Err(SdkError::Store {
-                code: KEY_NOT_FOUND,
-                index,
-                ..
-            }) => index,
-            Err(error) => return self.refuse(directory, error).map(|()| 0),
-        };
-        self.known.listed(directory, &found);
-        Ok(index)
-    }
-
-    /// Returns when somebody else did something about which there is something to do.
-    async fn disturbed(&mut self) {
-        if self.way == Way::SingleWrites {
-            // Each write has the whole list written: its answer may, too.
-            self.save_answers();
-        }
-        self.remove_empty_directories().await;
-        if std::mem::take(&mut self.looks_around) {
-            self.save_answers();
-            if self.look_around().await.is_ok() {
-                return;
-            }
-        }
-        while let Some(events) = &mut self.events {
-            let disturbs = match events.next().await {
-                Ok(EventOrGap::Event(answer)) => self.heard(answer.event),
-                Ok(EventOrGap::Resumed) => false,
-                Ok(EventOrGap::Gap(why)) => {
-                    tracing::debug!(why, "changes of keys were missed");
-                    // The next round begins with a look at everything.
-                    self.way = Way::Unknown;
-                    true
-                }
-                Err(_) => {
-                    sleep(AFTER_FAILURE).await;
-                    false
-                }
-            };
-            if disturbs {
-                return;
-            }
-        }
-        std::future::pending().await
-    }
-
-    /// A key has another value, or is gone. True when there is something to do.
-    fn heard(&mut self, event: Event) -> bool {
-        let node = event.node;
-        let is_gone = matches!(event.action.as_str(), "delete" | "expire" | "compareAndDelete");
-        let value = node.value.filter(|_| !is_gone && !node.dir);
-        // A new directory says nothing of keys.
-        let disturbs =
-            (is_gone || value.is_some()) && self.known.told(&node.key, node.modified_index, value.as_deref());
-        if disturbs {
-            self.settled = None;
-        }
-        disturbs
-    }
-
     fn save_answers(&mut self) {
         if std::mem::take(&mut self.is_unsaved) {
             self.registered.save(&self.known);
@@ -585,64 +497,6 @@ impl Announcer {
         self.is_unsaved = true;
     }
 
-    /// A service's directory goes with its last key; the store keeps one that is not empty.
-    async fn remove_empty_directories(&mut self) {
-        // It may be dropped at any time: a directory is forgotten when it was dealt with.
-        while let Some(level) = self.deepest_emptied() {
-            let mut removals = JoinSet::new();
-            let mut waiting = level.into_iter();
-            loop {
-                // Together they share the store's flushes.
-                while removals.len() < REMOVED_AT_ONCE
-                    && let Some(directory) = waiting.next()
-                {
-                    if self.is_of_service(&directory) && !self.known.is_in(&directory) {
-                        removals.spawn(remove_empty(self.store.clone(), directory));
-                    } else {
-                        self.emptied.remove(&directory);
-                    }
-                }
-                let Some(removal) = removals.join_next().await else {
-                    break;
-                };
-                let Ok((directory, is_removed)) = removal else {
-                    return;
-                };
-                self.emptied.remove(&directory);
-                if is_removed {
-                    self.emptied.insert(directory_of(&directory).to_owned());
-                }
-            }
-        }
-    }
-
-    /// Directories that may be empty: those that stand lowest, since those above them become empty by their removal.
-    fn deepest_emptied(&self) -> Option<Vec<String>> {
-        let depth = |directory: &String| directory.matches('/').count();
-        let deepest = self.emptied.iter().map(depth).max()?;
-        let level = self
-            .emptied
-            .iter()
-            .filter(|directory| depth(directory) == deepest);
-        Some(level.cloned().collect())
-    }
-
-    /// Whether a directory is that of a service or below it. The hidden ones are used by all.
-    fn is_of_service(&self, directory: &str) -> bool {
-        let is_below = |root: &str| {
-            let rest = directory.strip_prefix(root).filter(|rest| rest.starts_with('/'));
-            rest.is_some_and(|rest| !rest.starts_with("/_") || rest.matches('/').count() > 1)
-        };
-        [
-            self.prefix.as_str(),
-            layouts::SKYDNS,
-            traefik::BACKENDS,
-            traefik::FRONTENDS,
-        ]
-        .iter()
-        .any(|root| is_below(root))
-    }
-
     /// A refusal of the key itself is told and left; everything else means that the store is away, and whether the key was
     /// written is unknown: the next round finds out.
     fn refuse(&mut self, key: &str, error: SdkError) -> Result<(), StoreUnavailable> {
@@ -656,30 +510,6 @@ impl Announcer {
         }
         Ok(())
     }
-}
-
-/// All files at and below a node.
-fn collect(node: Node, found: &mut BTreeMap<String, StoredKey>) {
-    if let Some(value) = node.value.filter(|_| !node.dir) {
-        let index = node.modified_index;
-        found.insert(node.key, StoredKey { value, index });
-    }
-    for node in node.nodes {
-        collect(node, found);
-    }
-}
-
-/// Removes a directory if it is empty, and says whether it did.
-async fn remove_empty(store: EtcdClient, directory: String) -> (String, bool) {
-    let empty = DeleteOptions {
-        dir: true,
-        ..DeleteOptions::default()
-    };
-    let answer = store.delete(&directory, &empty).await;
-    if let Err(error) = &answer {
-        tracing::debug!(directory, %error, "the directory stays");
-    }
-    (directory, answer.is_ok())
 }
 
 #[cfg(test)]

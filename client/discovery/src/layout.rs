@@ -7,10 +7,10 @@ pub enum RegistryLayout {
     Plain,
     /// The same with names, tags and attributes, as JSON documents below `PREFIX/_json`.
     Json,
-    /// Records of SkyDNS for the domain skydns.local.
+    /// Records of SkyDNS and CoreDNS for the domain skydns.local.
     Skydns,
     /// The keys of registrator.
     Registrator,
-    /// Backends and frontends of traefik 1.
+    /// Backends and frontends of traefik 1, services and routers of traefik 2 and 3.
     Traefik,
 }

@@ -76,12 +76,7 @@ pub(super) fn own_keys(
     layouts: &[RegistryLayout],
     surroundings: HostSettings<'_>,
 ) -> Vec<OwnKey> {
-    let found = running.iter().filter(|container| container.is_found());
-    let places = found.flat_map(|container| {
-        let endpoints = container.endpoints.iter();
-        endpoints.filter_map(move |endpoint| Place::new(container, endpoint, surroundings.advertised))
-    });
-    places
+    places(running, surroundings.advertised)
         .flat_map(|place| {
             let keys = layouts.iter().flat_map(|layout| match layout {
                 RegistryLayout::Plain => Vec::new(),
@@ -93,6 +88,32 @@ pub(super) fn own_keys(
             keys.collect::<Vec<_>>()
         })
         .collect()
+}
+
+/// The keys of running containers in the keyspace of v3: those that CoreDNS and traefik 2 and 3 read.
+pub(super) fn v3_keys(
+    running: &[Registration],
+    layouts: &[RegistryLayout],
+    advertised: Option<&str>,
+) -> Vec<OwnKey> {
+    let mut keys = Vec::new();
+    for place in places(running, advertised) {
+        if layouts.contains(&RegistryLayout::Skydns) {
+            keys.extend(place.skydns());
+        }
+        if layouts.contains(&RegistryLayout::Traefik) {
+            keys.extend(place.traefik_v3());
+        }
+    }
+    keys
+}
+
+fn places<'a>(running: &'a [Registration], advertised: Option<&'a str>) -> impl Iterator<Item = Place<'a>> {
+    let found = running.iter().filter(|container| container.is_found());
+    found.flat_map(move |container| {
+        let endpoints = container.endpoints.iter();
+        endpoints.filter_map(move |endpoint| Place::new(container, endpoint, advertised))
+    })
 }
 
 impl<'a> Place<'a> {
@@ -150,7 +171,7 @@ impl<'a> Place<'a> {
         Some(self.key(key, serde_json::to_string(&document).ok()?))
     }
 
-    /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS answers as `SERVICE.skydns.local`.
+    /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS and CoreDNS answer as `SERVICE.skydns.local`.
     fn skydns(&self) -> Option<OwnKey> {
         let (host, port) = self.address.rsplit_once(':')?;
         let record = SkydnsRecord {
@@ -266,6 +287,35 @@ mod tests {
             .try_into()
             .expect("one key");
         assert_eq!(value, r#"{"host":"fd00::1","port":80}"#);
+    }
+
+    #[test]
+    fn traefik_has_routers_in_v3_only_for_rules_in_its_newer_syntax() {
+        let server = pair(
+            "traefik/http/services/one/loadbalancer/servers/0123456789ab-80-tcp/url",
+            "http://10.0.0.2:80",
+        );
+        let router = "traefik/http/routers/0123456789ab-80-tcp";
+        let long = format!("Host(`{}`)", "a".repeat(5000));
+        for (rule, is_routed) in [
+            ("Host(`web.example`)", true),
+            (r#"!PathRegexp("\\.php$") && (Host(`a`) || Host(`b`))"#, true),
+            ("Host:web.example", false),
+            ("PathPrefix:/{name:(a|b)}", false),
+            ("Host(`a`)\n", false),
+            (&long, false),
+            ("", false),
+        ] {
+            let container = container(&[(80, "tcp")], &[("SERVICE_TRAEFIK_RULE", rule)]);
+            let found = v3_keys(&[container], &[RegistryLayout::Traefik], None);
+            let found: Vec<_> = found.into_iter().map(|own| (own.key, own.value)).collect();
+            let mut wanted = vec![server.clone()];
+            if is_routed {
+                wanted.push(pair(&format!("{router}/service"), "one"));
+                wanted.push(pair(&format!("{router}/rule"), rule));
+            }
+            assert_eq!(found, wanted, "{rule}");
+        }
     }
 
     #[test]

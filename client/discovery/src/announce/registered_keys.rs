@@ -92,6 +92,12 @@ impl Lease {
         format!("{LEASES}/{}", self.host)
     }
 
+    /// The id of the engine's lease in v3, by which the next engine on the same data finds it; none before the first key.
+    pub(super) fn v3_id(&self) -> Option<i64> {
+        let bits = i64::from_str_radix(self.host.get(..15)?, 16).ok()?;
+        Some(bits | 1 << 60)
+    }
+
     /// Whether a value is one that was written here.
     pub(super) fn is_own(&self, value: &str) -> bool {
         !value.is_empty() && (value == self.value || value == self.before)

@@ -9,7 +9,7 @@ use super::decide::without_common_ends;
 use super::documents::left_out;
 use super::instances::refused_names;
 use super::service_settings::{RefusedName, ServiceSettings};
-use super::traefik::is_rule;
+use super::traefik::{is_router_rule, is_rule};
 use crate::layout::RegistryLayout;
 
 /// Containers that are gone and remembered all the same: one that is started again has nothing new to tell.
@@ -60,7 +60,7 @@ fn tell(container: &Registration, layouts: &[RegistryLayout]) {
     }
     let rules = container.endpoints.iter().filter_map(|endpoint| {
         let rule = ServiceSettings::new(container, endpoint.port).traefik_rule();
-        rule.filter(|rule| !is_rule(rule))
+        rule.filter(|rule| !is_rule(rule) && !is_router_rule(rule))
     });
     if layouts.contains(&RegistryLayout::Traefik) && rules.count() > 0 {
         tracing::warn!(

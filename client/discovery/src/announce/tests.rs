@@ -6,6 +6,7 @@ mod hostile;
 mod knowledge;
 mod services;
 mod transactions;
+mod v3;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Instant;
 
+use berth_sdk::GetOptions;
+use berth_wire::etcd::Node;
 use berth_wire::registration::RegisteredPort;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};

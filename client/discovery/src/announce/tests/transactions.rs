@@ -8,23 +8,27 @@ use tokio::io::copy_bidirectional;
 use super::*;
 
 /// What the relay does with transactions.
-const PASSES: u8 = 0;
+pub(super) const PASSES: u8 = 0;
 /// As a store that has none.
 const KNOWS_NONE: u8 = 1;
 /// Carries one out, and loses its answer.
 const LOSES_ONE: u8 = 2;
+/// Passes them, but is a store without v3.
+pub(super) const LACKS_V3: u8 = 3;
+/// Passes them, but never answers in v3.
+pub(super) const HANGS_IN_V3: u8 = 4;
 
 /// A store, and the address of the relay to it.
-struct RealStore {
+pub(super) struct RealStore {
     member: Member,
-    client: EtcdClient,
-    address: SocketAddr,
-    mode: Arc<AtomicU8>,
+    pub(super) client: EtcdClient,
+    pub(super) address: SocketAddr,
+    pub(super) mode: Arc<AtomicU8>,
     data_dir: PathBuf,
 }
 
 impl RealStore {
-    async fn start(name: &str) -> Self {
+    pub(super) async fn start(name: &str) -> Self {
         let data_dir = std::env::temp_dir().join(format!("berth-announced-{}-{name}", std::process::id()));
         drop(std::fs::remove_dir_all(&data_dir));
         let config = NodeConfig {
@@ -65,7 +69,7 @@ impl RealStore {
         self.get(key).await?.value
     }
 
-    async fn set(&self, key: &str, value: &str) {
+    pub(super) async fn set(&self, key: &str, value: &str) {
         let written = self
             .client
             .set(key, value, &berth_sdk::SetOptions::default())
@@ -74,7 +78,7 @@ impl RealStore {
     }
 
     /// Waits until a key has a value; none: until it is gone.
-    async fn until(&self, key: &str, value: Option<&str>) {
+    pub(super) async fn until(&self, key: &str, value: Option<&str>) {
         let deadline = Instant::now() + PATIENCE;
         while self.value(key).await.as_deref() != value {
             let found = self.get("/").await;
@@ -83,7 +87,7 @@ impl RealStore {
         }
     }
 
-    async fn end(self) {
+    pub(super) async fn end(self) {
         self.member.shutdown().await;
         drop(std::fs::remove_dir_all(&self.data_dir));
     }
@@ -94,7 +98,12 @@ async fn relay(mut stream: TcpStream, there: SocketAddr, mode: Arc<AtomicU8>) ->
     // A request comes in one piece.
     let length = stream.peek(&mut first).await.ok()?;
     let is_transaction = first[..length].starts_with(b"POST /berth/transaction ");
-    if is_transaction && mode.load(Ordering::SeqCst) == KNOWS_NONE {
+    let is_v3 = first[..length].starts_with(b"POST /v3/");
+    let now = mode.load(Ordering::SeqCst);
+    if is_v3 && now == HANGS_IN_V3 {
+        return std::future::pending().await;
+    }
+    if is_transaction && now == KNOWS_NONE || is_v3 && now == LACKS_V3 {
         let answer = b"HTTP/1.1 404 Not StoredKey\r\nContent-Length: 4\r\nConnection: close\r\n\r\nnone";
         return stream.write_all(answer).await.ok();
     }

@@ -1,0 +1,127 @@
+//! How the announcer learns what is in the store: by listings, and by the events of others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_sdk::{GetOptions, SdkError};
+use berth_wire::etcd::{Event, Node};
+use tokio::time::sleep;
+
+use super::known::{StoredKey, directory_of};
+use super::{Announcer, StoreUnavailable, Way};
+use crate::error_codes::KEY_NOT_FOUND;
+use crate::follow::EventOrGap;
+
+/// Pause before the next try to hear of changes when one has failed.
+const AFTER_FAILURE: Duration = Duration::from_secs(1);
+
+/// Directories that are looked at in each period, in turn: what is deleted by hand comes back.
+const LOOKED_AT: usize = 10;
+
+impl Announcer {
+    /// Looks at the next few directories with keys of this engine, or with such that stand in their way.
+    async fn look_around(&mut self) -> Result<(), StoreUnavailable> {
+        let directories = self.known.directories();
+        let next = directories.iter().filter(|name| **name > self.looked_at);
+        let most = LOOKED_AT.min(directories.len());
+        let next: Vec<String> = next.chain(&directories).take(most).cloned().collect();
+        for directory in next {
+            self.look(&directory).await?;
+            self.looked_at = directory;
+        }
+        Ok(())
+    }
+
+    /// Learns what stands in the way of a write.
+    pub(super) async fn look_for(&mut self, key: &str) -> Result<(), StoreUnavailable> {
+        if self.look(directory_of(key)).await? == 0 {
+            // Who may not read would try for ever.
+            self.known.refused.insert(key.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Learns what is below a directory, and returns the index of the store; 0 when it may not be read.
+    pub(super) async fn look(&mut self, directory: &str) -> Result<u64, StoreUnavailable> {
+        self.settled = None;
+        let options = GetOptions {
+            recursive: true,
+            ..GetOptions::default()
+        };
+        let mut found = BTreeMap::new();
+        let index = match self.store.get(directory, options).await {
+            Ok(answer) => {
+                collect(answer.event.node, &mut found);
+                answer.index
+            }
+            Err(SdkError::Store {
+                code: KEY_NOT_FOUND,
+                index,
+                ..
+            }) => index,
+            Err(error) => return self.refuse(directory, error).map(|()| 0),
+        };
+        self.known.listed(directory, &found);
+        Ok(index)
+    }
+
+    /// Returns when somebody else did something about which there is something to do.
+    pub(super) async fn disturbed(&mut self) {
+        if self.way == Way::SingleWrites {
+            // Each write has the whole list written: its answer may, too.
+            self.save_answers();
+        }
+        self.remove_empty_directories().await;
+        if std::mem::take(&mut self.looks_around) {
+            self.save_answers();
+            if self.look_around().await.is_ok() {
+                return;
+            }
+        }
+        while let Some(events) = &mut self.events {
+            let disturbs = match events.next().await {
+                Ok(EventOrGap::Event(answer)) => self.heard(answer.event),
+                Ok(EventOrGap::Resumed) => false,
+                Ok(EventOrGap::Gap(why)) => {
+                    tracing::debug!(why, "changes of keys were missed");
+                    // The next round begins with a look at everything.
+                    self.way = Way::Unknown;
+                    true
+                }
+                Err(_) => {
+                    sleep(AFTER_FAILURE).await;
+                    false
+                }
+            };
+            if disturbs {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// A key has another value, or is gone. True when there is something to do.
+    fn heard(&mut self, event: Event) -> bool {
+        let node = event.node;
+        let is_gone = matches!(event.action.as_str(), "delete" | "expire" | "compareAndDelete");
+        let value = node.value.filter(|_| !is_gone && !node.dir);
+        // A new directory says nothing of keys.
+        let disturbs =
+            (is_gone || value.is_some()) && self.known.told(&node.key, node.modified_index, value.as_deref());
+        if disturbs {
+            self.settled = None;
+        }
+        disturbs
+    }
+}
+
+/// All files at and below a node.
+fn collect(node: Node, found: &mut BTreeMap<String, StoredKey>) {
+    if let Some(value) = node.value.filter(|_| !node.dir) {
+        let index = node.modified_index;
+        found.insert(node.key, StoredKey { value, index });
+    }
+    for node in node.nodes {
+        collect(node, found);
+    }
+}
