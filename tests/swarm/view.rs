@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_harness::{Hosts, need_root, until};
+use berth_harness::{Hosts, full, need_root, rounds, until};
 
 use crate::{PATIENCE, berth, expect_key, keys, put, took};
 
@@ -25,7 +25,10 @@ fn containers_are_reached_from_every_host() {
     assert!(time < Duration::from_secs(6), "two hosts took {time:?} to join");
     assert_eq!((0..3).map(begun).collect::<Vec<_>>(), before, "containers go on");
     for at in 0..3 {
-        for docker in hosts.cluster(at) {
+        // The hosts' clients take turns, unless the run is full.
+        let clients = hosts.cluster(at);
+        let own = usize::from(at) % clients.len();
+        for docker in rounds(&clients[own..=own], &clients[..]) {
             until("all containers", PATIENCE, || {
                 let names = docker.ok(&["ps", "--format", "{{.Names}} {{.Ports}}"]);
                 (names.lines().count() == 3 && names.contains("192.0.2.2:8080->80/tcp")).then_some(())
@@ -37,7 +40,10 @@ fn containers_are_reached_from_every_host() {
                 assert_eq!(docker.run(&["exec", &name, "sh", "-c", "exit 7"]).code, 7);
                 let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", &name]);
                 assert_eq!(host, format!("host{other}"));
-                assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
+                // It takes seconds.
+                if full() || other == (at + 1) % 3 {
+                    assert!(docker.ok(&["stats", "--no-stream", &name]).contains(&name));
+                }
                 assert!(docker.ok(&["top", &name]).contains("sleep"));
             }
             let file = hosts.path(at, "copied");
@@ -169,4 +175,24 @@ fn the_keys_are_those_of_the_cluster_on_every_host() {
         "run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000",
     ]);
     expect_key(&hosts, 0, "services/web/80-tcp", "192.0.2.4:8000");
+}
+
+#[test]
+fn a_socket_in_use_stays_connected_with_the_other_hosts() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    // The kernel's line of a connection has the other side's address and port, then its state: port 2377, established.
+    let is_connected = || {
+        let lines = hosts
+            .lan
+            .on(0, || std::fs::read_to_string("/proc/thread-self/net/tcp"));
+        lines.unwrap().contains(":0949 01 ")
+    };
+    assert!(!is_connected());
+    // This host answers it alone.
+    hosts.cluster(0)[0].ok(&["version"]);
+    until("a connection with the other host", PATIENCE, || {
+        is_connected().then_some(())
+    });
 }
