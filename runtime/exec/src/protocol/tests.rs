@@ -11,10 +11,24 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T)
 }
 
 #[test]
+fn deadlines_travel_unchanged() {
+    let (id, deadline) = ("\"".repeat(MAX_ID), std::time::Duration::MAX);
+    same(Ask::Hello {
+        version: VERSION,
+        deadlines: true,
+    });
+    same(Ask::StartUntil { deadline });
+    same(Ask::Postpone {
+        id,
+        deadline: Some(deadline),
+    });
+    same(Message::KeepsDeadlines);
+}
+
+#[test]
 fn messages_travel_unchanged() {
     let id = || "\"".repeat(MAX_ID);
     for ask in [
-        Ask::Hello { version: VERSION },
         Ask::Start,
         Ask::Signal { id: id(), signal: -1 },
         Ask::Forget { id: id() },
@@ -161,7 +175,10 @@ fn the_words_of_protocol_2() {
     }
     let asked = Request {
         number: 1,
-        ask: Ask::Hello { version: VERSION },
+        ask: Ask::Hello {
+            version: VERSION,
+            deadlines: false,
+        },
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
     assert_eq!(String::from_utf8(encode(&asked)).unwrap(), text);
