@@ -23,6 +23,7 @@ mod hosts;
 mod kubernetes;
 mod libkv;
 mod members;
+mod moving;
 mod network;
 mod node;
 mod patroni;

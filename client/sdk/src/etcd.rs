@@ -6,6 +6,7 @@ mod call;
 mod members;
 mod stream;
 mod transaction;
+mod v3;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub use backup::BackupStream;
 pub use call::{Failures, KeysCall};
 pub use members::MembersError;
 pub use stream::EventStream;
+pub use v3::{V3Error, V3Stream};
 
 /// Longest wait for the head of an answer. A member answers or gives up within its own limit of about 5 s for a write
 /// without a quorum; the head of a watch comes at once.
