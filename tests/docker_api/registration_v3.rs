@@ -72,7 +72,8 @@ struct Traefik(Option<(Process, SocketAddr)>);
 impl Traefik {
     fn start(store: &Store, scratch: &Scratch) -> Self {
         let Some(program) = std::env::var_os("BERTH_TRAEFIK") else {
-            eprintln!("traefik itself does not run: BERTH_TRAEFIK names no program");
+            let words = "skipped: traefik itself, since BERTH_TRAEFIK names no program\n";
+            std::io::Write::write_all(&mut std::io::stderr(), words.as_bytes()).unwrap();
             return Self(None);
         };
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));

@@ -111,6 +111,12 @@ impl V3Shared {
         is_full
     }
 
+    /// The same without ending it: that is left to the next write, look at the health or look of the compactor, so a script that
+    /// compacts and then disarms finds its alarm.
+    pub(crate) fn has_alarm(&self, keyspace: &Keyspace) -> bool {
+        self.is_full.load(Ordering::Relaxed) || self.is_full(keyspace)
+    }
+
     /// Ends the alarm now, unless the state is above the quota.
     pub(crate) fn disarm(&self, keyspace: &Keyspace) {
         self.is_full

@@ -25,6 +25,7 @@ After=network-online.target firewalld.service
 
 [Service]
 Type=notify
+TimeoutStartSec=10min
 ExecStart=/usr/local/bin/berth dev --config /etc/berth/berth.toml
 Restart=on-failure
 

@@ -126,7 +126,7 @@ async fn add(session: &Session, words: &str) -> Outcome {
 }
 
 /// Asks for a password. etcdctl asks on standard output.
-pub(super) fn ask(style: Style, question: &str) -> Result<String, Failure> {
+pub(crate) fn ask(style: Style, question: &str) -> Result<String, Failure> {
     match style {
         Style::Berth => password::ask(question, note_part),
         Style::Etcdctl => password::ask(question, print),

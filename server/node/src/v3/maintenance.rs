@@ -58,7 +58,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     let (published, shared) = (call.app.handle.published(), &call.shared().v3);
     let keyspace = published.view.v3();
     let is_meant = [AlarmType::None as i32, AlarmType::NoSpace as i32].contains(&request.alarm);
-    let mut is_told = is_meant && shared.is_full(keyspace);
+    let mut is_told = is_meant && shared.has_alarm(keyspace);
     if disarms && is_told {
         shared.disarm(keyspace);
         is_told = !shared.is_full(keyspace);

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use berth_node::{Node as Member, NodeConfig};
 use tokio::io::copy_bidirectional;
 
+use berth_sdk::DeleteOptions;
+
 use super::*;
 
 /// What the relay does with transactions.
