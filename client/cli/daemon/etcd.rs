@@ -239,8 +239,8 @@ fn level(line: &Line) -> Result<log::Level, Refused> {
 fn has_member(data_dir: &Path) -> Result<bool, Refused> {
     if data_dir.join("member").is_dir() || data_dir.join("proxy").is_dir() {
         return Err(refuse(format!(
-            "--data-dir {}: it holds the data of etcd itself, which cannot be read; export the keys from etcd, and \
-             import them with 'berth import --keys'",
+            "--data-dir {}: it holds the data of etcd itself, which cannot be read; bring the keys of v3 with \
+             'berth restore' from a snapshot of etcd, and those of v2 with 'berth export' and 'berth import --keys'",
             data_dir.display()
         )));
     }

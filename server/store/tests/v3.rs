@@ -12,7 +12,7 @@ use berth_etcd3::Error;
 use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use berth_store::{Caller, Command, Kind, Store, UserChange, V3_LEVEL, V3Command, V3Write, restore};
-use mutate::{Mutator, Naming, ROUNDS, rounds};
+use mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
 
 fn put(key: &'static str, lease: i64) -> V3Write {
     let (key, value) = (key.into(), "value".into());
@@ -192,6 +192,21 @@ fn a_password_that_was_changed_meanwhile_writes_nothing() {
         apply(&mut store, &command(before, put("a", 0))),
         Err(Error::InvalidAuthToken)
     );
+}
+
+#[test]
+fn the_bytes_of_the_first_version_mean_the_same() {
+    let kept = |name| {
+        corpus(name)
+            .into_iter()
+            .map(|(_, bytes)| bytes)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        kept("v3-command"),
+        commands().iter().map(Command::encode).collect::<Vec<_>>()
+    );
+    assert_eq!(kept("v3-snapshot"), [joined(&state())]);
 }
 
 #[test]
