@@ -161,6 +161,15 @@ pub fn append(message: &impl Message, out: &mut Vec<u8>) {
     let _ = message.encode(out);
 }
 
+/// The same for a message whose last fields the caller encodes.
+pub fn append_with(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    append(message, out);
+    more(out);
+    let length = out.len() - start - PREFIX;
+    out[start..start + PREFIX].copy_from_slice(&prefix(length));
+}
+
 /// A message with its length in front.
 pub fn framed(message: &impl Message) -> Bytes {
     let mut bytes = Vec::new();

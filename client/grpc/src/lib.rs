@@ -4,5 +4,7 @@
 mod calls;
 mod errors;
 
-pub use calls::{Code, Messages, OutBody, Status, append, ended, framed, many, one, prefix, write_end};
+pub use calls::{
+    Code, Messages, OutBody, Status, append, append_with, ended, framed, many, one, prefix, write_end,
+};
 pub use errors::{Any, RpcStatus};

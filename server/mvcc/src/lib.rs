@@ -7,6 +7,7 @@
 
 mod builder;
 mod check;
+mod encode;
 mod history;
 mod keyspace;
 mod lease;

@@ -4,7 +4,7 @@
 use super::call::Call;
 use super::failure::Failure;
 use super::inbound::Inbound;
-use super::outbound::Reply;
+use super::outbound::{Encoding, Reply};
 use crate::metrics::Metrics;
 use crate::v3_shared::Bell;
 use berth_etcd3::watch::{Filter, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -333,9 +333,17 @@ impl WatchStream {
         let mut answer = WatchResponse {
             header: Some(call.header_at(batch.through)),
             watch_id: id,
-            fragment: true,
             ..WatchResponse::default()
         };
+        if call.encoding == Encoding::Grpc && !in_fragments {
+            return berth_grpc::append_with(&answer, out, |out| {
+                batch
+                    .changes
+                    .iter()
+                    .for_each(|change| change.append_event(with_previous, out));
+            });
+        }
+        answer.fragment = true;
         let mut bytes = 0;
         for event in batch.changes.iter().map(|change| change.event(with_previous)) {
             let more = if in_fragments { event.encoded_len() } else { 0 };

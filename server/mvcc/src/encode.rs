@@ -1,0 +1,150 @@
+//! Events as protocol buffers, written straight from the shared versions. One change may go to thousands of watches, and to make
+//! a message for each would cost ten times as much.
+
+use crate::history::Change;
+use crate::version::Version;
+
+/// The first byte of a field: its number, and whether it is a number or has a length.
+const fn number_field(field: u8) -> u8 {
+    field << 3
+}
+
+const fn bytes_field(field: u8) -> u8 {
+    field << 3 | 2
+}
+
+/// `type` of a delete.
+const DELETE: [u8; 2] = [number_field(1), 1];
+
+impl Change {
+    /// Adds [`Change::event`] to the bytes of a `WatchResponse`, as one more of its `events`.
+    pub fn append_event(&self, with_previous: bool, out: &mut Vec<u8>) {
+        let kind = if self.version.is_tombstone() {
+            &DELETE[..]
+        } else {
+            &[]
+        };
+        let previous = self.previous.as_ref().filter(|_| with_previous);
+        let versions = [(2, Some(&self.version)), (3, previous)];
+        let versions =
+            versions.map(|(field, version)| version.map(|version| (field, version, length(version))));
+        let bytes = kind.len()
+            + versions
+                .iter()
+                .flatten()
+                .map(|(_, _, length)| framed(*length))
+                .sum::<usize>();
+        out.reserve(framed(bytes));
+        put(out, bytes_field(11), bytes as u64);
+        out.extend_from_slice(kind);
+        for (field, version, length) in versions.into_iter().flatten() {
+            put(out, bytes_field(field), length as u64);
+            put_bytes(out, 1, version.key());
+            put_number(out, 2, version.created());
+            put_number(out, 3, version.modified());
+            put_number(out, 4, version.number());
+            put_bytes(out, 5, version.value());
+            put_number(out, 6, version.lease());
+        }
+    }
+}
+
+/// Of its `KeyValue`, in which zeros and empty fields are left out.
+fn length(version: &Version) -> usize {
+    let texts = [version.key().len(), version.value().len()].into_iter();
+    let numbers = [
+        version.created(),
+        version.modified(),
+        version.number(),
+        version.lease(),
+    ]
+    .into_iter();
+    let numbers = numbers
+        .filter(|number| *number != 0)
+        .map(|number| 1 + digits(number.cast_unsigned()));
+    texts
+        .filter(|length| *length > 0)
+        .map(framed)
+        .chain(numbers)
+        .sum()
+}
+
+/// Of a field with so many bytes.
+fn framed(length: usize) -> usize {
+    1 + digits(length as u64) + length
+}
+
+/// A number takes a byte for each seven bits.
+fn digits(number: u64) -> usize {
+    (number | 1).ilog2() as usize / 7 + 1
+}
+
+fn put(out: &mut Vec<u8>, first: u8, mut number: u64) {
+    out.push(first);
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
+}
+
+fn put_number(out: &mut Vec<u8>, field: u8, number: i64) {
+    if number != 0 {
+        put(out, number_field(field), number.cast_unsigned());
+    }
+}
+
+fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
+    if !bytes.is_empty() {
+        put(out, bytes_field(field), bytes.len() as u64);
+        out.extend_from_slice(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::history::Change;
+    use crate::version::{Fields, Version};
+    use berth_etcd3::Message as _;
+    use berth_etcd3::watch::WatchResponse;
+
+    #[test]
+    fn the_bytes_are_those_of_the_message() {
+        let put = |length: usize, number: i64| {
+            Version::new(Fields {
+                key: b"key"[..].into(),
+                value: vec![7; length].into(),
+                created: 2,
+                modified: 128,
+                number: 127,
+                lease: number,
+                order: 0,
+            })
+        };
+        let puts = [
+            (0, 0),
+            (100, -1),
+            (127, i64::MAX),
+            (128, 16_383),
+            (20_000, 16_384),
+        ];
+        let mut versions = puts.map(|(length, lease)| put(length, lease)).to_vec();
+        versions.push(Version::tombstone(b"key"[..].into(), 9, 0));
+        for (version, with_previous) in versions
+            .iter()
+            .flat_map(|version| [(version, false), (version, true)])
+        {
+            let change = Change {
+                version: version.clone(),
+                previous: Some(put(5, 1)),
+            };
+            let message = WatchResponse {
+                events: vec![change.event(with_previous)],
+                ..WatchResponse::default()
+            };
+            let mut bytes = Vec::new();
+            change.append_event(with_previous, &mut bytes);
+            assert_eq!(bytes, message.encode_to_vec());
+        }
+    }
+}
