@@ -250,7 +250,7 @@ fn version_and_help_are_told() {
     for words in ["--version", "-version"] {
         let told = named.run(words);
         let lines: Vec<&str> = told.ok().lines().collect();
-        assert!(lines[0].starts_with("etcd Version: 3.4."), "{lines:?}");
+        assert!(lines[0].starts_with("etcd Version: 3.5."), "{lines:?}");
         let names = lines[1..].iter().map(|line| line.split(": ").next().unwrap());
         assert!(names.eq(["Git SHA", "Go Version", "Go OS/Arch"]), "{lines:?}");
     }
