@@ -292,7 +292,7 @@ fn prepare(
     let events = Arc::new(Events::default());
     let (registrations, published) = watch::channel(Arc::default());
     let confirmed = Arc::new(watch::Sender::new(None));
-    let event_loop = EventLoop {
+    let mut event_loop = EventLoop {
         containers: recovered.containers.into(),
         names: recovered.names,
         execs: Execs::default(),
@@ -310,6 +310,8 @@ fn prepare(
         announced: Announced::default(),
         records_due: false,
     };
+    // Before anybody can read the list: an announcer that found it empty would remove the keys of the adopted containers.
+    event_loop.publish_registrations();
     Ok(Prepared {
         event_loop,
         actions,

@@ -166,7 +166,6 @@ impl Entry {
 impl EventLoop {
     /// Runs until it is halted or every sender is gone.
     pub(crate) fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
-        self.publish_registrations();
         self.arm_probes();
         for id in self.containers.keys() {
             self.send_log(id);

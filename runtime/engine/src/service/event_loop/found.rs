@@ -32,7 +32,7 @@ impl Announced {
 
 impl EventLoop {
     /// Tells the announcer and the resolvers what is true now. It costs what may have changed.
-    pub(super) fn publish_registrations(&mut self) {
+    pub(crate) fn publish_registrations(&mut self) {
         self.publish_names();
         let mut touched = self.containers.take_for_registrations();
         if touched.is_empty() {
