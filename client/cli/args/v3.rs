@@ -16,6 +16,7 @@ pub(crate) struct V3Flags {
         value_name = "N",
         default_value_t = 0,
         allow_negative_numbers = true,
+        value_parser = number::<i64>,
         help_heading = "Store"
     )]
     quota_backend_bytes: i64,
@@ -26,10 +27,10 @@ pub(crate) struct V3Flags {
     #[arg(long, env, value_name = "AMOUNT", help_heading = "Store")]
     auto_compaction_retention: Option<String>,
     /// Operations in a transaction of v3
-    #[arg(long, env, value_name = "N", default_value_t = 128, help_heading = "Store")]
+    #[arg(long, env, value_name = "N", default_value_t = 128, value_parser = number::<usize>, help_heading = "Store")]
     max_txn_ops: usize,
     /// Bytes of a write of v3; a member takes no more than 2 MiB whatever this says
-    #[arg(long, env, value_name = "N", default_value_t = 3 << 19, help_heading = "Store")]
+    #[arg(long, env, value_name = "N", default_value_t = 3 << 19, value_parser = number::<usize>, help_heading = "Store")]
     max_request_bytes: usize,
     /// How often a quiet watch of v3 is told the revision, if it asked for that
     #[arg(
@@ -103,6 +104,13 @@ impl V3Flags {
     }
 }
 
+/// A decimal number, or a hexadecimal one with `0x` in front, which etcd takes too.
+fn number<T: TryFrom<i128>>(text: &str) -> Result<T, &'static str> {
+    let (digits, radix) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
+    let number = i128::from_str_radix(digits, radix).map_err(|_| "it must be a whole number")?;
+    T::try_from(number).map_err(|_| "it is out of range")
+}
+
 fn time(text: &str) -> Result<Duration, String> {
     let nanoseconds = nanoseconds(text).ok_or("it must be a time such as 30s, 10m or 1h")?;
     Ok(Duration::from_nanos(nanoseconds.cast_unsigned()))
@@ -150,6 +158,7 @@ mod tests {
     #[test]
     fn limits_that_etcd_starts_with_are_taken() {
         assert_eq!(flags("").limits(), V3Limits::default());
+        assert_eq!(flags("--quota-backend-bytes 0x100").limits().quota_bytes, 256);
         let limits = flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits();
         assert_eq!(
             (limits.quota_bytes, limits.request_bytes),
