@@ -91,8 +91,13 @@ impl Engine {
         let weak = inputs.downgrade();
         let runtime = tokio::runtime::Handle::current();
         let settings = config.clone();
-        let prepared = tokio::task::spawn_blocking(move || prepare(&settings, runtime, weak)).await;
-        let prepared = prepared.map_err(|_| EngineError::Stopped)??;
+        let prepared = tokio::task::spawn_blocking(move || {
+            let mut prepared = prepare(&settings, runtime, weak)?;
+            // Before anybody can read the list: an announcer that found it empty would remove the keys of the adopted containers.
+            prepared.event_loop.publish_registrations();
+            Ok::<_, EngineError>(prepared)
+        });
+        let prepared = prepared.await.map_err(|_| EngineError::Stopped)??;
         let handle = Handle::new(inputs, Arc::clone(&prepared.facts));
         let event_loop = prepared.event_loop;
         let event_loop = std::thread::Builder::new()
@@ -292,7 +297,7 @@ fn prepare(
     let events = Arc::new(Events::default());
     let (registrations, published) = watch::channel(Arc::default());
     let confirmed = Arc::new(watch::Sender::new(None));
-    let mut event_loop = EventLoop {
+    let event_loop = EventLoop {
         containers: recovered.containers.into(),
         names: recovered.names,
         execs: Execs::default(),
@@ -310,8 +315,6 @@ fn prepare(
         announced: Announced::default(),
         records_due: false,
     };
-    // Before anybody can read the list: an announcer that found it empty would remove the keys of the adopted containers.
-    event_loop.publish_registrations();
     Ok(Prepared {
         event_loop,
         actions,
