@@ -441,7 +441,7 @@ fn an_engine_that_comes_back_with_other_clocks_goes_on() {
     let asked = Instant::now();
     bench.docker.ok(&["stop", "-t", "2", "deaf"]);
     took(asked.elapsed(), 2, "the stop");
-    bench.docker.ok(&["exec", "ends", "touch", "/go"]);
+    bench.docker.ok(&["exec", "-d", "ends", "touch", "/go"]);
     assert_eq!(bench.docker.ok(&["wait", "ends"]), "6");
     let restarts: u32 = inspect(&bench, "again", ".RestartCount").parse().unwrap();
     assert!(restarts < 40, "{restarts}");

@@ -119,7 +119,7 @@ fn a_reader_follows_from_file_to_file() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    docker.ok(&["exec", "box", "touch", "/go"]);
+    docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     let output = follower.wait_with_output().unwrap();
     let seen = numbers(&String::from_utf8(output.stdout).unwrap());
     if !bench
@@ -157,7 +157,7 @@ fn a_reader_that_pauses_gets_every_line() {
     let mut follower = docker.command(&["logs", "-f", "box"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
     until("a reader", PATIENCE, || reads(&bench).then_some(()));
-    docker.ok(&["exec", "box", "touch", "/go"]);
+    docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     wait(&bench, "box");
     let lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     let seen: Vec<usize> = lines.map(|line| line.unwrap().parse().unwrap()).collect();

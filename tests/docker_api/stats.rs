@@ -278,7 +278,7 @@ fn a_changed_policy_restarts() {
         "until test -e /go; do sleep 0.1; done; exit 3",
     ]);
     docker.ok(&["update", "--restart", "on-failure:1", "box"]);
-    docker.ok(&["exec", "box", "touch", "/go"]);
+    docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     until("the restart", PATIENCE, || {
         let state = docker.ok(&[
             "inspect",
