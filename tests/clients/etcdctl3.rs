@@ -262,13 +262,12 @@ fn etcdctl_3_looks_after_three_members_and_outlives_their_leader() {
             let etcdctl = Etcdctl::new(program, &members.urls(), members.folder());
             let listed = etcdctl.ok("member list");
             assert_eq!(listed.matches(", started, m").count(), 3, "{listed}");
-            let health = etcdctl.json("endpoint health --cluster");
-            let healthy = health
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|one| one["health"] == true);
-            assert_eq!(healthy.count(), 3, "{health}");
+            // A member that has just started learns the URLs of the others when it meets them.
+            until("three healthy endpoints", SHORT, || {
+                let health = etcdctl.json("endpoint health --cluster");
+                let all = health.as_array().unwrap().iter();
+                (all.filter(|one| one["health"] == true).count() == 3).then_some(())
+            });
             assert_eq!(etcdctl.ok("alarm list"), "");
             assert_eq!(etcdctl.ok("defrag").matches("Finished defragmenting").count(), 3);
 

@@ -188,6 +188,20 @@ impl Cluster {
         members
     }
 
+    /// The members as clients see them. The leader publishes a member's client URLs some ticks after its start; until then they
+    /// are what the member said here, so that no client drops it from its endpoints.
+    pub(crate) fn listed(&self) -> Vec<Member> {
+        let mut members = self.members();
+        let heard = locked(&self.heard);
+        for member in members.iter_mut().filter(|member| member.client_urls.is_empty()) {
+            if let Some(said) = heard.get(&member.id) {
+                member.name.clone_from(&said.member.name);
+                member.client_urls.clone_from(&said.member.client_urls);
+            }
+        }
+        members
+    }
+
     /// The membership as applied last.
     pub(crate) fn roster(&self) -> Arc<Roster> {
         self.roster.load_full()

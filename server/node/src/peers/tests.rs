@@ -126,6 +126,9 @@ fn what_members_say_about_themselves_is_to_be_published() {
     let known = |name: &str, urls| (name.to_owned(), urls);
     assert_eq!(names(&cluster), [known("a", 1), known("b", 0), known("c", 0)]);
     cluster.judge(hello(|_| ())).expect("let in");
+    let listed = cluster.listed().into_iter();
+    let urls: Vec<usize> = listed.map(|member| member.client_urls.len()).collect();
+    assert_eq!(urls, [1, 1, 0], "clients hear of them before they are published");
     let mut roster = Roster::founding(&[1, 2, 3]);
     for id in [1, 2] {
         let next = cluster.unpublished().expect("not published");

@@ -24,7 +24,7 @@ const LEADER: &str = "leader";
 impl App {
     /// All members, by id.
     fn members(&self) -> Vec<Member> {
-        let members = self.handle.cluster.members().into_iter();
+        let members = self.handle.cluster.listed().into_iter();
         members
             .map(|member| Member {
                 id: format!("{:x}", member.id),
@@ -193,7 +193,7 @@ pub(crate) async fn standings(State(app): State<Arc<App>>, method: Method) -> Re
 /// The client URLs as text, sorted.
 pub(crate) async fn machines(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
     allow(&method, "GET,HEAD")?;
-    let members = app.handle.cluster.members().into_iter();
+    let members = app.handle.cluster.listed().into_iter();
     let mut urls: Vec<String> = members.flat_map(|member| member.client_urls).collect();
     urls.sort();
     let text = HeaderValue::from_static("text/plain; charset=utf-8");

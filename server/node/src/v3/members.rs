@@ -91,19 +91,13 @@ pub(super) fn is_learner(call: &Call, id: u64) -> bool {
 }
 
 fn all(call: &Call) -> MembersResponse {
-    let members = call
-        .app
-        .handle
-        .cluster
-        .members()
-        .into_iter()
-        .map(|member| Member {
-            id: member.id,
-            is_learner: is_learner(call, member.id),
-            name: member.name,
-            peer_urls: member.peer_urls,
-            client_urls: member.client_urls,
-        });
+    let members = call.app.handle.cluster.listed().into_iter().map(|member| Member {
+        id: member.id,
+        is_learner: is_learner(call, member.id),
+        name: member.name,
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+    });
     MembersResponse {
         // The members have no revision.
         header: Some(call.header_at(0)),
