@@ -130,6 +130,8 @@ struct EventLoop {
     asked_to_lead: u64,
     /// It leads on without room, since nobody has any.
     stays: bool,
+    /// What the replica was last told of [`Input::Renewals`].
+    time_passes: bool,
 }
 
 /// What a batch holds so far.
@@ -202,6 +204,7 @@ impl EventLoop {
             made_way: 0,
             asked_to_lead: 0,
             stays: false,
+            time_passes: true,
         };
         if event_loop.replica.status().alone {
             event_loop.bootstrap()?;

@@ -1,9 +1,37 @@
 //! Cluster time: the replicated counter that leases run on, and when to propose that it moves.
 //!
-//! A leader carries the replicated value on with its own monotonic clock. A new leader starts from the value it has
-//! applied, so a fail-over can lengthen a lease and nothing can shorten one. While nobody can renew a lease, no time passes.
+//! A leader carries the replicated value on with its own monotonic clock. A new leader starts from the value it has applied,
+//! and adds the time for which it heard its predecessor after that. So an election lengthens a lease by its own duration, and
+//! nothing can shorten one. While nobody can renew a lease, no time passes.
 
 use crate::input::Millis;
+
+/// The ticks since the last applied command in which a follower had a leader. Ticks, since a follower's clock may leap.
+#[derive(Default)]
+pub(crate) struct LedTicks {
+    confirmed: u64,
+    /// Those since the leader's last message.
+    open: u64,
+}
+
+impl LedTicks {
+    pub(crate) fn tick(&mut self) {
+        self.open += 1;
+    }
+
+    /// A leader spoke. A silence of `election_ticks` or more was a time without one.
+    pub(crate) fn hear(&mut self, election_ticks: u64) {
+        let open = std::mem::take(&mut self.open);
+        if open < election_ticks {
+            self.confirmed += open;
+        }
+    }
+
+    /// The time that has passed for certain: the first tick may have followed the command at once.
+    pub(crate) fn millis(&self, tick_ms: Millis) -> Millis {
+        self.confirmed.saturating_sub(1) * tick_ms
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct ClusterClock {
@@ -22,6 +50,13 @@ impl ClusterClock {
             held: self.held,
             ..ClusterClock::default()
         };
+    }
+
+    /// This member leads from now on, and `passed` milliseconds have gone by since its state said `replicated`.
+    pub(crate) fn start(&mut self, replicated: u64, passed: Millis, now: Millis) {
+        if passed > 0 && self.held.is_none() {
+            self.anchor = Some((replicated + passed, now));
+        }
     }
 
     /// Lets no time pass from now on, or again some.

@@ -106,8 +106,9 @@ pub enum Input {
         /// The index of its mark.
         index: u64,
     },
-    /// Whether renewals of leases can be written here. While they cannot, as the disk is full, and this member leads, no cluster
-    /// time passes: what nobody can renew does not expire, and goes on with the life that it had left. They can, unless told.
+    /// Whether renewals of leases can be written, here and at the leader. While they cannot, as a disk is full, this member
+    /// counts no cluster time: what nobody can renew does not expire, and goes on with the life that it had left. They can,
+    /// unless told.
     Renewals {
         /// Whether they can.
         possible: bool,

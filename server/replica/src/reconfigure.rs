@@ -210,6 +210,9 @@ impl Replica {
         if leads && !self.has_left() {
             self.changes.led = self.changes.ticks;
         }
+        if leads && message.term >= self.consensus.term() {
+            self.led_ticks.hear(self.election_ticks());
+        }
     }
 
     /// A message was dropped. Its sender is told if it has left for ever, but once in an election time-out.

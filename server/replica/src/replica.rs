@@ -21,7 +21,7 @@ use crate::config::{Recovered, ReplicaConfig};
 use crate::effect::{Effect, Reply, SnapshotMark, Status};
 use crate::entry::{self, Origin};
 use crate::error::{FatalError, ReplicaError, ReplyError};
-use crate::expiry::ClusterClock;
+use crate::expiry::{ClusterClock, LedTicks};
 use crate::forward::Forwards;
 use crate::input::{Input, Millis, RequestId};
 use crate::leases::{LeaseQuestion, Leases};
@@ -62,6 +62,7 @@ pub struct Replica {
     pub(crate) reads: Reads,
     watches: WatchTable,
     clock: ClusterClock,
+    pub(crate) led_ticks: LedTicks,
     leases: Leases,
     /// Rounds of reads that have waited for the end of a lease.
     released: Vec<Message>,
@@ -103,6 +104,7 @@ impl Replica {
             reads: Reads::new(config.incarnation),
             watches: WatchTable::default(),
             clock: ClusterClock::default(),
+            led_ticks: LedTicks::default(),
             leases: Leases::default(),
             released: Vec::new(),
             forwards: Forwards::default(),
@@ -172,6 +174,7 @@ impl Replica {
             }
             Input::Renewals { possible } => {
                 self.clock.hold(!possible, self.now);
+                self.led_ticks = LedTicks::default();
             }
             Input::SnapshotSent { to, index, delivered } => {
                 self.consensus.report_snapshot(to, index, delivered);
@@ -248,6 +251,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.consensus.tick();
+        self.led_ticks.tick();
         self.tick_changes();
         for id in self.pending.expire(self.now) {
             self.reply(id, Err(ReplyError::TimedOut));
@@ -376,7 +380,13 @@ impl Replica {
             self.forwards.forget();
             self.leases.stop();
             self.released.clear();
+            let led = std::mem::take(&mut self.led_ticks);
             if office.is_some() {
+                // The last entry begins the term. One before it that is not applied may have begun a lease a moment ago.
+                if self.status().last <= self.applied + 1 {
+                    let passed = led.millis(self.config.limits.tick_ms);
+                    self.clock.start(self.store.cluster_ms(), passed, self.now);
+                }
                 self.leases.start(&self.store);
             }
         }
@@ -536,6 +546,7 @@ impl Replica {
         if matches!(&command.kind, Kind::V3(v3) if matches!(v3.write, V3Write::Compact(_))) {
             self.effects.push(Effect::Retired(Arc::clone(self.store.v3())));
         }
+        self.led_ticks = LedTicks::default();
         let outcome = self.store.apply(&command);
         if let Ok(applied) = &outcome {
             self.watches.notify(applied, &mut self.effects);
@@ -573,6 +584,7 @@ impl Replica {
         let seen = self.store.index();
         self.level = self.level.max(mark.level).max(store.level());
         self.store = store;
+        self.led_ticks = LedTicks::default();
         self.applied = mark.index;
         self.consensus.applied(mark.index);
         self.snapshots.jump(mark.index);

@@ -1,4 +1,4 @@
-//! Leases and the clocks of the members: only the time that passes at the leader counts, as far as it is replicated. A member
+//! Leases and the clocks of the members: only the time in which there is a leader counts. A member
 //! knows no wall clock, so setting one can change nothing; its own clock may begin anywhere, and that of a follower may leap.
 
 use berth_replica::{
@@ -285,6 +285,39 @@ fn nothing_expires_while_it_cannot_be_renewed() {
     assert_eq!(gone(&cluster), 0);
     ticks(&mut cluster, 3);
     assert_eq!(gone(&cluster), 3, "at each of the members");
+}
+
+/// For how long a key of five seconds outlives a leader that dies three seconds after the write, without the election.
+fn left_after_the_leaders_death(seed: u64, prepare: impl Fn(&mut Cluster)) -> u64 {
+    let mut cluster = Cluster::new(seed, |id| id << 30);
+    let leader = cluster.await_leader();
+    cluster.put(leader, "/k", 5);
+    prepare(&mut cluster);
+    (0..30).for_each(|_| cluster.tick());
+    cluster.machines.remove(&leader);
+    let next = cluster.await_leader();
+    let elected = cluster.true_ms;
+    cluster.step(next, Input::Renewals { possible: true });
+    (0..60).for_each(|_| cluster.tick());
+    let events = &cluster.machines[&next].events;
+    let expiry = events.iter().find(|event| event.1 == "expire");
+    expiry.expect("the key expires").3 - elected
+}
+
+#[test]
+fn a_new_leader_counts_the_time_for_which_it_heard_the_old_one() {
+    for seed in 0..20 {
+        let left = left_after_the_leaders_death(seed, |_| {});
+        assert!((2_000..=2_400).contains(&left), "seed {seed}: {left} ms");
+    }
+}
+
+#[test]
+fn a_new_leader_does_not_count_the_time_in_which_nobody_could_renew() {
+    let left = left_after_the_leaders_death(1, |cluster| {
+        (1..=MEMBERS).for_each(|id| cluster.step(id, Input::Renewals { possible: false }));
+    });
+    assert!((5_000..=5_000 + LATEST_MS).contains(&left), "{left} ms");
 }
 
 impl Cluster {

@@ -153,7 +153,8 @@ impl EventLoop {
     pub(super) fn watch_room(&mut self, now: Millis) {
         let is_left = self.room.is_left();
         let cluster = self.effects.peers.cluster();
-        let leads = self.replica.status().role == Role::Leader;
+        let status = self.replica.status();
+        let leads = status.role == Role::Leader;
         let is_out = |id: &u64| self.effects.peers.reaches(*id) && cluster.room_of(*id) == LogRoom::Nothing;
         let others_are_out = || leads && self.replica.roster().voters.iter().any(is_out);
         let possible = is_left || (self.effects.has_reserve() && !others_are_out());
@@ -162,6 +163,11 @@ impl EventLoop {
             (false, true) => LogRoom::Upkeep,
             (false, false) => LogRoom::Nothing,
         });
+        let time_passes = possible && (leads || cluster.room_of(status.leader) != LogRoom::Nothing);
+        if std::mem::replace(&mut self.time_passes, time_passes) != time_passes {
+            let possible = time_passes;
+            self.replica.queue(Input::Renewals { possible }, now);
+        }
         if !self.room.take_upkeep(possible) {
             return;
         }
@@ -172,7 +178,6 @@ impl EventLoop {
                 "the disk is full, and so is the log: no write is taken and no key expires until there is room"
             );
         }
-        self.replica.queue(Input::Renewals { possible }, now);
     }
 
     /// A leader whose log cannot grow lets another member lead that has room; what is on its way still fits. Where nobody has
