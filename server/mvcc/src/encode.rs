@@ -16,9 +16,44 @@ const fn bytes_field(field: u8) -> u8 {
 /// `type` of a delete.
 const DELETE: [u8; 2] = [number_field(1), 1];
 
+/// Changes that count more are not remembered: that would keep them beyond their compaction.
+const MAX_REMEMBERED_BYTES: u64 = 1 << 20;
+
+/// Encodes events, and remembers the last run: the watches of one range take the same changes one after the other.
+#[derive(Debug, Default)]
+pub struct EventEncoder {
+    changes: Vec<Change>,
+    with_previous: bool,
+    bytes: Vec<u8>,
+}
+
+impl EventEncoder {
+    /// Adds the changes to the bytes of a `WatchResponse`, as its `events`.
+    pub fn append(&mut self, changes: Vec<Change>, with_previous: bool, out: &mut Vec<u8>) {
+        let is_known = with_previous == self.with_previous
+            && changes.len() == self.changes.len()
+            && changes
+                .iter()
+                .zip(&self.changes)
+                .all(|(one, other)| one.is_same(other));
+        if is_known {
+            return out.extend_from_slice(&self.bytes);
+        }
+        let start = out.len();
+        for change in &changes {
+            change.append_event(with_previous, out);
+        }
+        if changes.iter().map(Change::bytes).sum::<u64>() <= MAX_REMEMBERED_BYTES {
+            self.bytes.clear();
+            self.bytes.extend_from_slice(&out[start..]);
+            (self.changes, self.with_previous) = (changes, with_previous);
+        }
+    }
+}
+
 impl Change {
     /// Adds [`Change::event`] to the bytes of a `WatchResponse`, as one more of its `events`.
-    pub fn append_event(&self, with_previous: bool, out: &mut Vec<u8>) {
+    fn append_event(&self, with_previous: bool, out: &mut Vec<u8>) {
         let kind = if self.version.is_tombstone() {
             &DELETE[..]
         } else {
@@ -103,6 +138,7 @@ fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use super::EventEncoder;
     use crate::history::Change;
     use crate::version::{Fields, Version};
     use berth_etcd3::Message as _;
@@ -145,6 +181,36 @@ mod tests {
             let mut bytes = Vec::new();
             change.append_event(with_previous, &mut bytes);
             assert_eq!(bytes, message.encode_to_vec());
+        }
+    }
+
+    #[test]
+    fn a_remembered_run_stands_only_for_the_same_events() {
+        let [a, b, c] = [1, 2, 3].map(|revision| Change {
+            version: Version::tombstone(b"key"[..].into(), revision, 0),
+            previous: Some(Version::tombstone(b"key"[..].into(), 9, 0)),
+        });
+        let compacted = Change {
+            previous: None,
+            ..a.clone()
+        };
+        let runs = [
+            (vec![&a, &b], false),
+            (vec![&a, &b], false),
+            (vec![&a, &b], true),
+            (vec![&a, &c], true),
+            (vec![&a], true),
+            (vec![&compacted], true),
+        ];
+        let mut encoder = EventEncoder::default();
+        for (run, with_previous) in runs {
+            let message = WatchResponse {
+                events: run.iter().map(|change| change.event(with_previous)).collect(),
+                ..WatchResponse::default()
+            };
+            let mut bytes = vec![0];
+            encoder.append(run.into_iter().cloned().collect(), with_previous, &mut bytes);
+            assert_eq!(bytes[1..], message.encode_to_vec());
         }
     }
 }

@@ -37,6 +37,16 @@ impl Change {
         }
     }
 
+    /// What both of its versions count.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes)
+    }
+
+    /// Whether both are clones of one change. Equal changes of two states are not.
+    pub(crate) fn is_same(&self, other: &Change) -> bool {
+        self.version.is_same(&other.version) && self.previous.is_some() == other.previous.is_some()
+    }
+
     /// Bytes that only the history holds because of it.
     fn held_bytes(&self) -> u64 {
         let tombstone = Some(&self.version).filter(|version| version.is_tombstone());

@@ -19,6 +19,7 @@ mod watch;
 
 pub use builder::{Builder, Invalid};
 pub use check::{check_range, check_txn};
+pub use encode::EventEncoder;
 pub use history::Change;
 pub use keyspace::{Counts, Keyspace, Versions};
 pub use lease::{Lease, MAX_LEASE_SECONDS};

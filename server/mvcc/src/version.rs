@@ -48,6 +48,11 @@ impl Version {
         })
     }
 
+    /// Whether both are clones of one version.
+    pub(crate) fn is_same(&self, other: &Version) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// The key.
     pub fn key(&self) -> &[u8] {
         &self.0.key

@@ -62,6 +62,8 @@ pub struct Batch {
     pub through: i64,
     /// There is more, and nobody will say so.
     pub more: bool,
+    /// How many watches got the last change that was handed to this one.
+    pub audience: usize,
 }
 
 /// A compaction at this revision took changes that a watch has not had.
@@ -75,6 +77,8 @@ struct Watch<T> {
     queue: VecDeque<Change>,
     /// The revision from which it reads the history by itself.
     behind: Option<i64>,
+    /// See [`Batch::audience`].
+    audience: usize,
 }
 
 impl<T> Watch<T> {
@@ -140,6 +144,7 @@ impl<T> Watches<T> {
             interest,
             owner,
             queue: VecDeque::new(),
+            audience: 0,
         });
         WatchSlot(slot)
     }
@@ -169,14 +174,18 @@ impl<T> Watches<T> {
             }
             return;
         }
+        let mut concerned = Vec::new();
         for change in keyspace.changes_since(next) {
-            self.index.find(change.version.key(), |slot| {
-                let Some(watch) = &mut self.slots[slot] else {
-                    return;
+            concerned.clear();
+            self.index.find(change.version.key(), |slot| concerned.push(slot));
+            for slot in &concerned {
+                let Some(watch) = &mut self.slots[*slot] else {
+                    continue;
                 };
                 if watch.behind.is_some() || !watch.interest.wants(&change.version) {
-                    return;
+                    continue;
                 }
+                watch.audience = concerned.len();
                 if watch.queue.is_empty() {
                     wake(&watch.owner);
                 }
@@ -184,7 +193,7 @@ impl<T> Watches<T> {
                 if watch.queue.len() > MAX_QUEUED {
                     watch.fall_behind(change.version.modified());
                 }
-            });
+            }
         }
     }
 
@@ -195,10 +204,12 @@ impl<T> Watches<T> {
             changes: Vec::new(),
             through: keyspace.revision(),
             more: false,
+            audience: 0,
         };
         let Some(Some(watch)) = self.slots.get_mut(slot) else {
             return Ok(batch);
         };
+        batch.audience = std::mem::take(&mut watch.audience);
         let next = match watch.behind {
             Some(from) if from < keyspace.compacted() => return Err(Overtaken(keyspace.compacted())),
             Some(from) => {
@@ -213,11 +224,15 @@ impl<T> Watches<T> {
                 );
                 watch.behind
             }
+            None if watch.queue.iter().map(Change::bytes).sum::<u64>() <= most_bytes => {
+                batch.changes = std::mem::take(&mut watch.queue).into();
+                None
+            }
             None => {
                 let next = fill(&mut batch.changes, watch.queue.iter(), |_| true, most_bytes);
                 watch.queue.drain(..batch.changes.len());
                 if next.is_none() {
-                    watch.queue.shrink_to(16);
+                    watch.queue = VecDeque::new();
                 }
                 next
             }
@@ -245,7 +260,7 @@ fn fill<'a>(
             }
         }
         if wants(&change.version) {
-            bytes += change.version.bytes() + change.previous.as_ref().map_or(0, Version::bytes);
+            bytes += change.bytes();
             if bytes > most_bytes && begins_at > 0 {
                 taken.truncate(begins_at);
                 return Some(revision);

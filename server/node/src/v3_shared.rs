@@ -4,7 +4,7 @@ mod counts;
 
 pub(crate) use counts::{CODES, CallCounts, Counts};
 
-use berth_mvcc::{Keyspace, Watches};
+use berth_mvcc::{EventEncoder, Keyspace, Watches};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
@@ -59,6 +59,7 @@ pub(crate) type Owner = (Arc<Bell>, i64);
 #[derive(Debug)]
 pub(crate) struct V3Shared {
     watches: Mutex<Watches<Owner>>,
+    encoder: Mutex<EventEncoder>,
     pub(crate) condition: watch::Sender<Condition>,
     pub(crate) counts: Counts,
     quota: u64,
@@ -69,6 +70,7 @@ impl V3Shared {
     pub(crate) fn new(keyspace: &Arc<Keyspace>, quota: u64) -> V3Shared {
         V3Shared {
             watches: Mutex::new(Watches::new(Arc::clone(keyspace))),
+            encoder: Mutex::default(),
             condition: watch::Sender::new(Condition::Serving),
             counts: Counts::default(),
             quota,
@@ -79,6 +81,11 @@ impl V3Shared {
     /// All watches. The event loop waits for whoever holds them.
     pub(crate) fn watches(&self) -> MutexGuard<'_, Watches<Owner>> {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The encoder that all streams share, unless another thread is using it.
+    pub(crate) fn encoder(&self) -> Option<MutexGuard<'_, EventEncoder>> {
+        self.encoder.try_lock().ok()
     }
 
     /// Hands the watches what has changed up to this state, which readers can see already.

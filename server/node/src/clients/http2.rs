@@ -11,9 +11,10 @@ use crate::v2::App;
 use crate::v3::grpc;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -24,6 +25,24 @@ const MAX_CALLS: u32 = 10_000;
 const MAX_HEAD_BYTES: u32 = 16 << 10;
 /// What a call may have encoded ahead of its connection.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
+
+/// Begins a call in the task of its connection, and gives it a task of its own only if it has to wait. Most reads never do.
+#[derive(Clone, Copy)]
+struct Eager;
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Eager {
+    fn execute(&self, call: F) {
+        let mut call = Box::pin(call);
+        // The new task polls it again, with a waker that works.
+        if call
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+        {
+            tokio::spawn(call);
+        }
+    }
+}
 
 /// Whether a new connection speaks HTTP/2. None if it ends, or says nothing in time.
 pub(crate) async fn is_spoken<S: Socket>(
@@ -60,7 +79,7 @@ pub(crate) async fn serve<S: Socket>(io: Paced<S>, app: &Arc<App>, phase: &mut w
         }
     });
     let socket = WithoutAuthority::new(Replayed::new(io.ahead.freeze(), io.socket));
-    let connection = http2::Builder::new(TokioExecutor::new())
+    let connection = http2::Builder::new(Eager)
         .max_concurrent_streams(MAX_CALLS)
         // A client may cancel all of its calls at once.
         .max_pending_accept_reset_streams(MAX_CALLS as usize)

@@ -9,12 +9,13 @@ use crate::metrics::Metrics;
 use crate::v3_shared::Bell;
 use berth_etcd3::watch::{Filter, WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Error, Message as _};
-use berth_mvcc::{Batch, Interest, Keyspace, Overtaken, WatchSlot};
+use berth_mvcc::{Batch, EventEncoder, Interest, Keyspace, Overtaken, WatchSlot};
 use berth_store::{Access, Caller, Rights};
 use bytes::Bytes;
 use futures_util::stream;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// The id of an answer that is about no watch, or about all.
@@ -32,6 +33,9 @@ const PIECE_BYTES: usize = 256 << 10;
 /// Watches that take their changes in one turn. The event loop may be waiting meanwhile.
 const WATCHES_AT_A_TIME: usize = 256;
 
+/// The runtime's timers count in milliseconds.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+
 pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
     let call = Arc::new(call);
     let period = call.shared().limits.v3.progress_interval;
@@ -48,6 +52,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
         progress,
         wants_progress: false,
         users_seen: 0,
+        gathers_until: None,
     };
     call.open(stream::try_unfold(watches, async |mut watches| {
         Ok(Some((watches.next().await?, watches)))
@@ -92,6 +97,8 @@ struct WatchStream {
     wants_progress: bool,
     /// The state of users and roles that last permitted all watches.
     users_seen: u64,
+    /// After events that many watch, the next ones wait until then and go out together; see [`crate::send_cost::SendCost`].
+    gathers_until: Option<Instant>,
 }
 
 impl WatchStream {
@@ -104,9 +111,15 @@ impl WatchStream {
                     None => std::future::pending().await,
                 }
             };
+            let changes = async {
+                if let Some(until) = self.gathers_until {
+                    tokio::time::sleep_until(until).await;
+                }
+                self.bell.heard().await;
+            };
             tokio::select! {
                 request = request => self.take(request?).await,
-                () = self.bell.heard() => {}
+                () = changes => self.gathers_until = None,
                 _ = self.progress.tick() => self.owe_progress(),
                 () = tokio::task::yield_now(), if !self.ready.is_empty() => {}
             }
@@ -304,6 +317,11 @@ impl WatchStream {
         }
         if !batch.changes.is_empty() {
             (watch.is_quiet, watch.owes_progress) = (false, false);
+            let audience = u32::try_from(batch.audience).unwrap_or(u32::MAX);
+            let pause = self.call.shared().send_cost.pause(audience);
+            if pause >= SHORTEST_PAUSE {
+                self.gathers_until = Some(Instant::now() + pause);
+            }
             self.answers.push_back(Answer::Events {
                 id,
                 batch,
@@ -336,11 +354,10 @@ impl WatchStream {
             ..WatchResponse::default()
         };
         if call.encoding == Encoding::Grpc && !in_fragments {
+            let (mut common, mut own) = (shared.v3.encoder(), EventEncoder::default());
+            let encoder = common.as_deref_mut().unwrap_or(&mut own);
             return berth_grpc::append_with(&answer, out, |out| {
-                batch
-                    .changes
-                    .iter()
-                    .for_each(|change| change.append_event(with_previous, out));
+                encoder.append(batch.changes, with_previous, out);
             });
         }
         answer.fragment = true;
