@@ -70,15 +70,17 @@ impl Builder {
         let key = known.map_or_else(|| stored.key[..].into(), Version::shared_key);
         let version = match stored.version {
             0 => Version::tombstone(key, modified, order),
-            number => Version::new(Fields {
-                key,
-                value: stored.value[..].into(),
-                created: stored.create_revision,
-                modified,
-                number,
-                lease: stored.lease,
-                order,
-            }),
+            number => {
+                let fields = Fields {
+                    key,
+                    created: stored.create_revision,
+                    modified,
+                    number,
+                    lease: stored.lease,
+                    order,
+                };
+                Version::new(fields, &stored.value)
+            }
         };
         if let Some((last, _)) = self.last.filter(|(last, _)| *last < modified) {
             keyspace.history.seal(last, &keyspace.live);

@@ -147,15 +147,15 @@ mod tests {
     #[test]
     fn the_bytes_are_those_of_the_message() {
         let put = |length: usize, number: i64| {
-            Version::new(Fields {
+            let fields = Fields {
                 key: b"key"[..].into(),
-                value: vec![7; length].into(),
                 created: 2,
                 modified: 128,
                 number: 127,
                 lease: number,
                 order: 0,
-            })
+            };
+            Version::new(fields, &vec![7; length])
         };
         let puts = [
             (0, 0),

@@ -1,10 +1,10 @@
 //! Leases and the keys that hang on them. When a lease ends is not replicated: the leader keeps that time.
 
+use crate::key::SharedKey;
 use crate::keyspace::Keyspace;
 use crate::version::{Version, mix};
 use berth_etcd3::Error;
 use imbl::{OrdMap, OrdSet};
-use std::sync::Arc;
 
 /// The longest time to live that etcd grants: 285 years.
 pub const MAX_LEASE_SECONDS: i64 = 9_000_000_000;
@@ -19,13 +19,13 @@ pub struct Lease {
     pub ttl: i64,
     /// The number of its grant. It tells this lease from an earlier one with the same id.
     pub serial: u64,
-    keys: OrdSet<Arc<[u8]>>,
+    keys: OrdSet<SharedKey>,
 }
 
 impl Lease {
     /// The keys that end with it, in their order.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().map(|key| &**key)
+        self.keys.iter().map(SharedKey::as_ref)
     }
 
     fn digest(&self, id: i64) -> u64 {
@@ -125,11 +125,7 @@ impl Keyspace {
         self.leases.sum = self.leases.sum.wrapping_sub(lease.digest(id));
         self.step(|keyspace, step| {
             for key in &lease.keys {
-                keyspace.record(Version::tombstone(
-                    Arc::clone(key),
-                    step.revision,
-                    step.next_order(),
-                ));
+                keyspace.record(Version::tombstone(key.clone(), step.revision, step.next_order()));
             }
         });
         Ok(())

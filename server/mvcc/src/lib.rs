@@ -9,6 +9,7 @@ mod builder;
 mod check;
 mod encode;
 mod history;
+mod key;
 mod keyspace;
 mod lease;
 mod range;

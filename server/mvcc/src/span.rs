@@ -1,12 +1,12 @@
 //! The keys that a `key` and a `range_end` stand for.
 
+use crate::key::SharedKey;
 use crate::version::Version;
 use imbl::OrdMap;
 use std::ops::Bound;
-use std::sync::Arc;
 
 /// The newest version of each key that is there.
-pub(crate) type Live = OrdMap<Arc<[u8]>, Version>;
+pub(crate) type Live = OrdMap<SharedKey, Version>;
 
 /// One key if `end` is empty, all from the key on if it is `\0`, else those from the key up to but without `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

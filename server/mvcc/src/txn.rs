@@ -109,15 +109,15 @@ impl Keyspace {
         self.counts.puts += 1;
         let old = self.get(&put.key);
         let kept_value = old.filter(|_| put.ignore_value).map(Version::value);
-        let version = Version::new(Fields {
+        let fields = Fields {
             key: old.map_or_else(|| put.key[..].into(), Version::shared_key),
-            value: kept_value.unwrap_or(&put.value).into(),
             created: old.map_or(step.revision, Version::created),
             modified: step.revision,
             number: old.map_or(0, Version::number) + 1,
             lease: old.filter(|_| put.ignore_lease).map_or(put.lease, Version::lease),
             order: step.next_order(),
-        });
+        };
+        let version = Version::new(fields, kept_value.unwrap_or(&put.value));
         Answer::Put(self.record(version).filter(|_| put.prev_kv))
     }
 

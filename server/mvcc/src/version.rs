@@ -1,20 +1,21 @@
 //! One version of a key, shared by the map of keys, the history and every reader.
 
+use crate::key::SharedKey;
 use berth_etcd3::kv::KeyValue;
 use bytes::Bytes;
-use std::sync::Arc;
+use triomphe::ThinArc;
 
 /// What a version costs in memory beside its key and value, its place in the map or the history included.
 const OVERHEAD_BYTES: u64 = 200;
 
 /// A key as one revision left it; a clone is cheap. The version of a deleted key is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version(Arc<Fields>);
+pub struct Version(ThinArc<Fields, u8>);
 
+/// All of a version but its value, which follows in the same allocation.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Fields {
-    pub(crate) key: Arc<[u8]>,
-    pub(crate) value: Box<[u8]>,
+    pub(crate) key: SharedKey,
     pub(crate) created: i64,
     pub(crate) modified: i64,
     pub(crate) number: i64,
@@ -32,74 +33,78 @@ impl AsRef<[u8]> for ValueOf {
 }
 
 impl Version {
-    pub(crate) fn new(fields: Fields) -> Version {
-        Version(Arc::new(fields))
+    pub(crate) fn new(fields: Fields, value: &[u8]) -> Version {
+        Version(ThinArc::from_header_and_slice(fields, value))
     }
 
-    pub(crate) fn tombstone(key: Arc<[u8]>, modified: i64, order: u32) -> Version {
-        Version::new(Fields {
+    fn fields(&self) -> &Fields {
+        &self.0.header.header
+    }
+
+    pub(crate) fn tombstone(key: SharedKey, modified: i64, order: u32) -> Version {
+        let fields = Fields {
             key,
-            value: Box::default(),
             created: 0,
             modified,
             number: 0,
             lease: 0,
             order,
-        })
+        };
+        Version::new(fields, &[])
     }
 
     /// Whether both are clones of one version.
     pub(crate) fn is_same(&self, other: &Version) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        std::ptr::eq(self.fields(), other.fields())
     }
 
     /// The key.
     pub fn key(&self) -> &[u8] {
-        &self.0.key
+        self.fields().key.as_ref()
     }
 
-    pub(crate) fn shared_key(&self) -> Arc<[u8]> {
-        Arc::clone(&self.0.key)
+    pub(crate) fn shared_key(&self) -> SharedKey {
+        self.fields().key.clone()
     }
 
     /// The value.
     pub fn value(&self) -> &[u8] {
-        &self.0.value
+        &self.0.slice
     }
 
     /// `create_revision`.
     pub fn created(&self) -> i64 {
-        self.0.created
+        self.fields().created
     }
 
     /// `mod_revision`.
     pub fn modified(&self) -> i64 {
-        self.0.modified
+        self.fields().modified
     }
 
     /// Its place among the changes of its revision, from 0: etcd's sub revision.
     pub fn order(&self) -> u32 {
-        self.0.order
+        self.fields().order
     }
 
     /// `version`: how often the key was written since it was created.
     pub fn number(&self) -> i64 {
-        self.0.number
+        self.fields().number
     }
 
     /// The lease that it hangs on, or 0.
     pub fn lease(&self) -> i64 {
-        self.0.lease
+        self.fields().lease
     }
 
     /// Whether it stands for a delete.
     pub fn is_tombstone(&self) -> bool {
-        self.0.number == 0
+        self.fields().number == 0
     }
 
     /// What it counts towards the quota, in bytes.
     pub fn bytes(&self) -> u64 {
-        (self.0.key.len() + self.0.value.len()) as u64 + OVERHEAD_BYTES
+        (self.key().len() + self.value().len()) as u64 + OVERHEAD_BYTES
     }
 
     /// As clients see it. Key and value are not copied.
@@ -113,23 +118,22 @@ impl Version {
     pub(crate) fn message_without_value(&self) -> KeyValue {
         KeyValue {
             key: Bytes::from_owner(self.shared_key()),
-            create_revision: self.0.created,
-            mod_revision: self.0.modified,
-            version: self.0.number,
+            create_revision: self.fields().created,
+            mod_revision: self.fields().modified,
+            version: self.fields().number,
             value: Bytes::new(),
-            lease: self.0.lease,
+            lease: self.fields().lease,
         }
     }
 
     /// Different, all but certainly, for different versions.
     pub(crate) fn digest(&self) -> u64 {
-        let Fields { key, value, .. } = &*self.0;
         let numbers = [self.created(), self.modified(), self.number(), self.lease()];
         let hash = numbers
             .into_iter()
             .map(i64::cast_unsigned)
             .fold(self.order().into(), mix);
-        [&key[..], value].into_iter().fold(hash, |hash, bytes| {
+        [self.key(), self.value()].into_iter().fold(hash, |hash, bytes| {
             let (words, rest) = bytes.as_chunks::<8>();
             let words = words.iter().map(|word| u64::from_le_bytes(*word));
             let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
