@@ -1,5 +1,6 @@
 //! One connection to another member that messages are sent on: made, fed, watched, and made again when it breaks.
 
+use crate::clock::wall_ms;
 use crate::peers::frame::{self, Accept, FrameError, Kind, Reason, Refuse, Stream, VERSIONS};
 use crate::peers::outbox::{Outgoing, Outlet};
 use crate::peers::wire::{self, PeerStream};
@@ -260,6 +261,7 @@ pub(super) async fn feed(
                     return Err(LinkError::Silent);
                 }
                 ping = Some(now);
+                pings.reset_after(until_next_ping(wall_ms()));
             }
             ended = &mut answers.0 => {
                 return Err(ended.map_or(LinkError::Silent, LinkError::Frame));
@@ -288,6 +290,13 @@ pub(super) async fn feed(
             "sent"
         );
     }
+}
+
+/// All members ping at the same moments of the wall clock, so an idle one wakes once for all of its connections.
+fn until_next_ping(wall_ms: i64) -> Duration {
+    let (now, period) = (u128::from(wall_ms.unsigned_abs()), PING.as_millis());
+    let passed = Duration::from_millis(u64::try_from(now % period).unwrap_or(0));
+    PING.saturating_sub(passed).max(PING / 10)
 }
 
 fn put(bytes: &mut Vec<u8>, link: &Link, outgoing: &Outgoing) {
