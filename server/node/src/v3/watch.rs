@@ -129,7 +129,12 @@ impl WatchStream {
         while piece.len() < PIECE_BYTES
             && let Some(answer) = self.answers.pop_front()
         {
+            let is_first = piece.is_empty();
             self.encode(answer, &mut piece);
+            if is_first {
+                // The other watches mostly have as much; growing would copy the piece again and again.
+                piece.reserve((piece.len() * self.answers.len()).min(PIECE_BYTES));
+            }
         }
         Ok(piece.into())
     }
