@@ -36,9 +36,18 @@ pub(crate) fn cpu_seconds(process: u32) -> f64 {
 
 /// Resident memory of a process in MiB.
 pub(crate) fn resident_mebibytes(process: u32) -> f64 {
+    mebibytes(process, "VmRSS:")
+}
+
+/// The same without pages of files, which the kernel shares and can drop.
+pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
+    mebibytes(process, "RssAnon:")
+}
+
+fn mebibytes(process: u32, field: &str) -> f64 {
     let text = std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status"))
         .unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = text.lines().find_map(|line| line.strip_prefix(field));
     let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").trim().parse::<f64>().ok());
     kibibytes.unwrap_or(0.0) / 1024.0
 }

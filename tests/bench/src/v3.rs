@@ -12,104 +12,157 @@ use berth_etcd3::Message;
 use berth_etcd3::kv::{PutRequest, RangeRequest};
 use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, peer_version, take_peers_from};
 
-use crate::figures::{cpu_seconds, median, resident_mebibytes, rounds, table};
+use crate::figures::{anonymous_mebibytes, cpu_seconds, median, resident_mebibytes, rounds, table};
 use crate::load::seconds;
 
 const CONNECTIONS: &str = "64";
 const VALUE: [u8; 64] = [b'v'; 64];
 const KEYS: usize = 100_000;
+/// Of each load; the best one counts.
+const ROUNDS: usize = 5;
 /// How often a leader is killed, and how long one write may take then before the next member is asked.
 const KILLS: usize = 9;
 const PATIENCE: Duration = Duration::from_millis(500);
 
-const ROWS: [&str; 8] = [
+const ROWS: [&str; 9] = [
     "Range, requests a second",
     "Range, µs of processor",
     "Put, requests a second",
     "Put, µs of processor",
     "events a second to 1,000 watchers",
     "MiB with 100,000 keys",
+    "the same without pages of files",
     "MiB after a list of all",
     "ms without a write after the leader's death, median",
 ];
 
-/// A member alone, which lives as long as the last part.
-type Alone = (SocketAddr, u32, Box<dyn std::any::Any>);
+/// A member alone, which ends when this is dropped.
+struct Alone {
+    address: SocketAddr,
+    process: u32,
+    _member: Box<dyn std::any::Any>,
+    scratch: Scratch,
+}
 
-/// Takes figures of a member by its address and its process.
-type Measure<'a> = &'a dyn Fn(SocketAddr, u32, &Scratch) -> anyhow::Result<Vec<f64>>;
+/// Berth or a release of etcd.
+struct Contender {
+    name: String,
+    /// A member for each load of [`LOADS`], and the figures of its best round.
+    loaded: Vec<(Alone, Vec<f64>)>,
+    /// The rows behind those of the loads.
+    others: Vec<f64>,
+}
 
-/// `newest` is the folder with the newest peers; they are taken last, since there is no way back to the host's.
+/// One round of a load. The first of its figures is a rate.
+type Load = fn(&Alone) -> anyhow::Result<Vec<f64>>;
+
+const LOADS: [Load; 3] = [ranges, puts, events];
+
+impl Contender {
+    /// Takes the figures that do not depend on the machine's speed, and starts the members for the others.
+    fn new(name: String, start: impl Fn(Scratch) -> Alone, gap: f64) -> anyhow::Result<Contender> {
+        let others = [memory(&start(Scratch::new()))?, vec![gap]].concat();
+        let loaded = LOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
+        Ok(Contender { name, loaded, others })
+    }
+
+    fn figures(&self) -> Vec<f64> {
+        let best = self.loaded.iter().flat_map(|(_, best)| best);
+        best.chain(&self.others).copied().collect()
+    }
+}
+
+/// `newest` is the folder with the newest peers; they are started last, since there is no way back to the host's.
 pub(crate) fn run(newest: Option<&Path>) -> anyhow::Result<()> {
     println!(
         "# v3: 64-byte values, {CONNECTIONS} connections, {} s each, load by h2load -t1",
         seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
-    let mut ours = alone(|scratch| {
-        let store = Store::start(&berth, scratch);
-        (store.address(), store.id(), Box::new(store))
-    })?;
-    ours.push(our_gaps(&berth)?);
-    let mut head = vec!["what".to_owned(), "Berth".to_owned()];
-    let mut rows: Vec<_> = ROWS
-        .iter()
-        .zip(&ours)
-        .map(|(what, ours)| vec![(*what).to_owned(), shown(*ours)])
-        .collect();
+    let start = |scratch| {
+        let store = Store::start(&berth, &scratch);
+        Alone {
+            address: store.address(),
+            process: store.id(),
+            _member: Box::new(store),
+            scratch,
+        }
+    };
+    let mut all = vec![Contender::new("Berth".to_owned(), start, our_gaps(&berth)?)?];
     for folder in [None].into_iter().chain(newest.map(Some)) {
         folder.inspect(|folder| take_peers_from(folder.to_path_buf()));
-        let mut theirs = alone(|scratch| {
-            let etcd = Etcd::start(scratch);
-            (etcd.address(), etcd.id(), Box::new(etcd))
-        })?;
-        theirs.push(their_gaps()?);
-        head.extend([format!("etcd {}", peer_version("etcd")), "ratio".to_owned()]);
-        for ((row, ours), theirs) in rows.iter_mut().zip(&ours).zip(theirs) {
+        let start = |scratch| {
+            let etcd = Etcd::start(&scratch);
+            Alone {
+                address: etcd.address(),
+                process: etcd.id(),
+                _member: Box::new(etcd),
+                scratch,
+            }
+        };
+        all.push(Contender::new(
+            format!("etcd {}", peer_version("etcd")),
+            start,
+            their_gaps()?,
+        )?);
+    }
+    // In turns, since the speed of a shared machine changes from minute to minute.
+    for (at, load) in LOADS.iter().enumerate() {
+        for _ in 0..rounds(ROUNDS) {
+            for (member, best) in all.iter_mut().map(|contender| &mut contender.loaded[at]) {
+                let figures = load(member)?;
+                if figures.first() > best.first() {
+                    *best = figures;
+                }
+            }
+        }
+    }
+    print(&all[0], &all[1..]);
+    Ok(())
+}
+
+fn print(berth: &Contender, peers: &[Contender]) {
+    let (mut head, ours) = (vec!["what", &berth.name], berth.figures());
+    let named = ROWS.iter().zip(&ours);
+    let mut rows: Vec<_> = named
+        .map(|(what, ours)| vec![(*what).to_owned(), shown(*ours)])
+        .collect();
+    for peer in peers {
+        head.extend([&peer.name, "ratio"]);
+        for ((row, ours), theirs) in rows.iter_mut().zip(&ours).zip(peer.figures()) {
             row.extend([shown(theirs), format!("{:.2}", ours / theirs)]);
         }
     }
-    table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
-    Ok(())
+    table(&head, &rows);
 }
 
 fn shown(figure: f64) -> String {
     format!("{figure:.*}", usize::from(figure < 100.0))
 }
 
-/// All rows but the last, each measurement on a fresh member.
-fn alone(start: impl Fn(&Scratch) -> Alone) -> anyhow::Result<Vec<f64>> {
-    let fresh = |measure: Measure<'_>| {
-        let scratch = Scratch::new();
-        let (address, process, _member) = start(&scratch);
-        measure(address, process, &scratch)
+fn ranges(member: &Alone) -> anyhow::Result<Vec<f64>> {
+    let written = V3::new(member.address).put("key", str::from_utf8(&VALUE)?);
+    written.map_err(anyhow::Error::msg)?;
+    let range = RangeRequest {
+        key: "key".into(),
+        ..RangeRequest::default()
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let figures = [
-        fresh(&|address, process, scratch| {
-            V3::new(address)
-                .put("key", str::from_utf8(&VALUE)?)
-                .map_err(anyhow::Error::msg)?;
-            let range = RangeRequest {
-                key: "key".into(),
-                ..RangeRequest::default()
-            };
-            requests((address, process), "Range", &range, scratch)
-        })?,
-        fresh(&|address, process, scratch| {
-            requests((address, process), "Put", &put("key".to_owned()), scratch)
-        })?,
-        fresh(&|address, _, _| Ok(vec![runtime.block_on(grpc::fan_out(address))?]))?,
-        fresh(&|address, process, _| {
-            runtime.block_on(grpc::fill(address, KEYS))?;
-            let filled = resident_mebibytes(process);
-            ensure!(runtime.block_on(grpc::list(address))? == KEYS, "keys are missing");
-            Ok(vec![filled, resident_mebibytes(process)])
-        })?,
-    ];
-    Ok(figures.concat())
+    requests(member, "Range", &range)
+}
+
+fn puts(member: &Alone) -> anyhow::Result<Vec<f64>> {
+    requests(member, "Put", &put("key".to_owned()))
+}
+
+fn events(member: &Alone) -> anyhow::Result<Vec<f64>> {
+    Ok(vec![grpc::block_on(grpc::fan_out(member.address))?])
+}
+
+fn memory(&Alone { address, process, .. }: &Alone) -> anyhow::Result<Vec<f64>> {
+    grpc::block_on(grpc::fill(address, KEYS))?;
+    let (filled, anonymous) = (resident_mebibytes(process), anonymous_mebibytes(process));
+    ensure!(grpc::block_on(grpc::list(address))? == KEYS, "keys are missing");
+    Ok(vec![filled, anonymous, resident_mebibytes(process)])
 }
 
 fn put(key: String) -> PutRequest {
@@ -120,39 +173,27 @@ fn put(key: String) -> PutRequest {
     }
 }
 
-/// Requests a second, and the server's processor time for each: the better of two rounds.
-fn requests(
-    (address, process): (SocketAddr, u32),
-    method: &str,
-    request: &impl Message,
-    scratch: &Scratch,
-) -> anyhow::Result<Vec<f64>> {
-    let body = scratch.join("request");
+/// Requests a second, and the server's processor time for each.
+fn requests(member: &Alone, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
+    let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
     std::fs::write(&body, berth_grpc::framed(request))?;
-    let mut best = vec![0.0, 0.0];
-    for _ in 0..rounds(2) {
-        let (done_before, cpu_before, begun) =
-            (handled(address, method)?, cpu_seconds(process), Instant::now());
-        let load = Command::new("h2load")
-            .args(["-t1", "-c", CONNECTIONS, "-D", &seconds().to_string()])
-            .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])
-            .arg(&body)
-            .arg(format!("http://{address}/etcdserverpb.KV/{method}"))
-            .output()
-            .context("h2load")?;
-        ensure!(
-            load.status.success(),
-            "h2load: {}",
-            String::from_utf8_lossy(&load.stderr)
-        );
-        let (time, cpu) = (begun.elapsed().as_secs_f64(), cpu_seconds(process) - cpu_before);
-        let done = handled(address, method)? - done_before;
-        ensure!(done > 0.0, "no {method} has succeeded");
-        if done / time > best[0] {
-            best = vec![done / time, cpu * 1e6 / done];
-        }
-    }
-    Ok(best)
+    let (done_before, cpu_before, begun) = (handled(address, method)?, cpu_seconds(process), Instant::now());
+    let load = Command::new("h2load")
+        .args(["-t1", "-c", CONNECTIONS, "-D", &seconds().to_string()])
+        .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])
+        .arg(&body)
+        .arg(format!("http://{address}/etcdserverpb.KV/{method}"))
+        .output()
+        .context("h2load")?;
+    ensure!(
+        load.status.success(),
+        "h2load: {}",
+        String::from_utf8_lossy(&load.stderr)
+    );
+    let (time, cpu) = (begun.elapsed().as_secs_f64(), cpu_seconds(process) - cpu_before);
+    let done = handled(address, method)? - done_before;
+    ensure!(done > 0.0, "no {method} has succeeded");
+    Ok(vec![done / time, cpu * 1e6 / done])
 }
 
 /// The calls of a method that have succeeded. h2load does not look at gRPC's status.

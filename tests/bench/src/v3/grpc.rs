@@ -61,6 +61,14 @@ impl Connection {
     }
 }
 
+/// Runs a load on this thread. Its connections end with it.
+pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(load)
+}
+
 async fn next<M: Message + Default>(messages: &mut Messages<Incoming>) -> anyhow::Result<M> {
     let message = messages.next().await.map_err(anyhow::Error::msg)?;
     message.context("a call has failed")
@@ -116,8 +124,15 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
             anyhow::Ok(connection)
         }));
     }
-    let (writer, begun) = (Connection::to(address).await?, Instant::now());
-    writer.write(WRITES, WRITERS, |_| "key".to_owned()).await?;
+    // The writer has a thread of its own, so that it does not wait while the readers read.
+    let writer = tokio::task::spawn_blocking(move || {
+        block_on(async {
+            let (writer, begun) = (Connection::to(address).await?, Instant::now());
+            writer.write(WRITES, WRITERS, |_| "key".to_owned()).await?;
+            anyhow::Ok(begun)
+        })
+    });
+    let begun = writer.await??;
     for read in tokio::time::timeout(LONGEST, try_join_all(readers)).await?? {
         read?;
     }
