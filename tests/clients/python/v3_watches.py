@@ -28,6 +28,20 @@ client.delete("/b/1")
 assert isinstance(event, etcd3.events.DeleteEvent) and event.prev_value == b"y"
 assert heard["a"].empty()
 
+# Events that many watch are gathered and share their bytes. Each watch still gets all of them in order, and as it asked.
+crowd = [queue.Queue() for _ in range(100)]
+for number, own in enumerate(crowd):
+    client.add_watch_callback("/crowd", own.put, prev_kv=number % 4 == 0)
+values = [str(number).encode() for number in range(50)]
+for value in values:
+    client.put("/crowd", value)
+for number, own in enumerate(crowd):
+    events = []
+    while len(events) < len(values):
+        events += own.get(timeout=30).events
+    assert [event.value for event in events] == values
+    assert [event.prev_value for event in events[1:]] == (values[:-1] if number % 4 == 0 else [b""] * 49)
+
 # The past is there until it is compacted.
 assert client.watch_once("/a/1", timeout=30, start_revision=first).value == b"x"
 client.compact(first + 1)
