@@ -41,9 +41,12 @@ impl World {
         };
         let group = group_of(state, id);
         let mut hosts = group.iter().filter_map(|(_, one)| one.host());
-        // A backup may hold the lease of a host that said that it would be back, which lasts a minute.
+        let reports = group.iter().filter_map(|(_, one)| one.report.as_ref());
+        // A backup may hold the lease of a host that said that it would be back, which lasts a minute. A hand-over from that
+        // host waits too, since its copy may still run.
         if hosts
             .clone()
+            .chain(reports.map(|report| report.place.host.as_str()))
             .any(|host| self.hosts[number_of(host)].is_gone && !state.is_lost(host))
         {
             return Ok(());

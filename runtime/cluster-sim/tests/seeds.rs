@@ -82,6 +82,15 @@ fn small_clusters_keep_the_invariants() {
     }
 }
 
+/// In the first a group's new host is lost when it has taken one member of two; in the second a hand-over waits for a host
+/// that has said that it would be back.
+#[test]
+fn rare_seeds_keep_the_invariants() {
+    for seed in [5_162, 9_701] {
+        play(seed..seed + 1, false);
+    }
+}
+
 #[test]
 fn large_clusters_keep_the_invariants() {
     let counts = play(0..if is_full() { 20 } else { 1 }, true);

@@ -355,10 +355,30 @@ impl<'a> Round<'a, '_> {
 
     fn wait(&mut self, group: &Group<'a>, waits: &str) {
         for member in &group.members {
-            self.replan(member.id, member.container, |plan| {
-                waits.clone_into(&mut plan.waits)
-            });
+            if let Some(copy) = self.stranded_copy(member) {
+                let plan = Plan {
+                    is_final: true,
+                    ..member.container.planned()
+                };
+                let mut writes = self.writes();
+                writes
+                    .if_unchanged(member.id, member.container)
+                    .set(keys::container(member.id, "plan"), &plan);
+                self.send(writes.evict(member.id, copy));
+            } else {
+                self.replan(member.id, member.container, |plan| {
+                    waits.clone_into(&mut plan.waits)
+                });
+            }
         }
+    }
+
+    /// An old copy on a host that is back, of a member whose new host was lost before it took over. The group cannot return,
+    /// since other members have moved, and no new host is there to evict the copy.
+    fn stranded_copy(&self, member: &Member<'a>) -> Option<&'a Place> {
+        let is_stranded =
+            |copy: &&Place| self.state.is_ready(&copy.host) && self.state.is_lost(&member.place.host);
+        intact_copy(member).filter(is_stranded)
     }
 
     /// Gives the members that are elsewhere a place on a host.
