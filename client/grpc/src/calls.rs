@@ -244,6 +244,8 @@ where
         };
         let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
         match frame.into_data() {
+            // Without a copy, if nobody else holds the bytes.
+            Ok(data) if self.rest.is_empty() => self.rest = data.into(),
             Ok(data) => self.rest.extend_from_slice(&data),
             Err(frame) => self.trailers = frame.into_trailers().ok(),
         }

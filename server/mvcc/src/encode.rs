@@ -3,6 +3,7 @@
 
 use crate::history::Change;
 use crate::version::Version;
+use std::sync::Arc;
 
 /// The first byte of a field: its number, and whether it is a number or has a length.
 const fn number_field(field: u8) -> u8 {
@@ -19,31 +20,26 @@ const DELETE: [u8; 2] = [number_field(1), 1];
 /// Changes that count more are not remembered: that would keep them beyond their compaction.
 const MAX_REMEMBERED_BYTES: u64 = 1 << 20;
 
-/// Encodes events, and remembers the last run: the watches of one range take the same changes one after the other.
+/// Encodes events, and remembers the last run that watches share: they take it one after the other.
 #[derive(Debug, Default)]
 pub struct EventEncoder {
-    changes: Vec<Change>,
+    changes: Arc<[Change]>,
     with_previous: bool,
     bytes: Vec<u8>,
 }
 
 impl EventEncoder {
     /// Adds the changes to the bytes of a `WatchResponse`, as its `events`.
-    pub fn append(&mut self, changes: Vec<Change>, with_previous: bool, out: &mut Vec<u8>) {
-        let is_known = with_previous == self.with_previous
-            && changes.len() == self.changes.len()
-            && changes
-                .iter()
-                .zip(&self.changes)
-                .all(|(one, other)| one.is_same(other));
-        if is_known {
+    pub fn append(&mut self, changes: Arc<[Change]>, with_previous: bool, out: &mut Vec<u8>) {
+        if with_previous == self.with_previous && Arc::ptr_eq(&changes, &self.changes) {
             return out.extend_from_slice(&self.bytes);
         }
         let start = out.len();
-        for change in &changes {
+        for change in changes.iter() {
             change.append_event(with_previous, out);
         }
-        if changes.iter().map(Change::bytes).sum::<u64>() <= MAX_REMEMBERED_BYTES {
+        let is_shared = Arc::strong_count(&changes) > 1;
+        if is_shared && changes.iter().map(Change::bytes).sum::<u64>() <= MAX_REMEMBERED_BYTES {
             self.bytes.clear();
             self.bytes.extend_from_slice(&out[start..]);
             (self.changes, self.with_previous) = (changes, with_previous);
@@ -143,6 +139,7 @@ mod tests {
     use crate::version::{Fields, Version};
     use berth_etcd3::Message as _;
     use berth_etcd3::watch::WatchResponse;
+    use std::sync::Arc;
 
     #[test]
     fn the_bytes_are_those_of_the_message() {
@@ -190,26 +187,15 @@ mod tests {
             version: Version::tombstone(b"key"[..].into(), revision, 0),
             previous: Some(Version::tombstone(b"key"[..].into(), 9, 0)),
         });
-        let compacted = Change {
-            previous: None,
-            ..a.clone()
-        };
-        let runs = [
-            (vec![&a, &b], false),
-            (vec![&a, &b], false),
-            (vec![&a, &b], true),
-            (vec![&a, &c], true),
-            (vec![&a], true),
-            (vec![&compacted], true),
-        ];
+        let [first, second]: [Arc<[Change]>; 2] = [[a.clone(), b].into(), [a, c].into()];
         let mut encoder = EventEncoder::default();
-        for (run, with_previous) in runs {
+        for (run, with_previous) in [(&first, false), (&first, false), (&first, true), (&second, true)] {
             let message = WatchResponse {
                 events: run.iter().map(|change| change.event(with_previous)).collect(),
                 ..WatchResponse::default()
             };
             let mut bytes = vec![0];
-            encoder.append(run.into_iter().cloned().collect(), with_previous, &mut bytes);
+            encoder.append(Arc::clone(run), with_previous, &mut bytes);
             assert_eq!(bytes[1..], message.encode_to_vec());
         }
     }

@@ -9,6 +9,9 @@ use imbl::Vector;
 /// changes than a list of everything has keys.
 const MIN_MARK_DISTANCE: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
 
+/// Changes that are freed at a time.
+const PIECE_CHANGES: usize = 1_024;
+
 /// What one revision did to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -40,11 +43,6 @@ impl Change {
     /// What both of its versions count.
     pub(crate) fn bytes(&self) -> u64 {
         self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes)
-    }
-
-    /// Whether both are clones of one change. Equal changes of two states are not.
-    pub(crate) fn is_same(&self, other: &Change) -> bool {
-        self.version.is_same(&other.version) && self.previous.is_some() == other.previous.is_some()
     }
 
     /// Bytes that only the history holds because of it.
@@ -148,6 +146,14 @@ impl History {
             }
         }
         keys
+    }
+
+    /// The changes, which hold all versions but the live ones. The marks go at once.
+    pub(crate) fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+        let mut slots = self.slots;
+        std::iter::from_fn(move || {
+            (!slots.is_empty()).then(|| slots.split_off(slots.len().saturating_sub(PIECE_CHANGES)))
+        })
     }
 
     /// Forgets what lies before a revision. Its own changes stay for watches that begin there, but not what they replaced.

@@ -73,6 +73,16 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
+    /// Its history in small pieces, so that the caller can free it bit by bit.
+    pub fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+        self.history.into_pieces()
+    }
+
+    /// How many changes its history has.
+    pub fn history_len(&self) -> usize {
+        self.history.len()
+    }
+
     /// The revision of the last change.
     pub fn revision(&self) -> i64 {
         self.revision

@@ -53,11 +53,6 @@ impl Version {
         Version::new(fields, &[])
     }
 
-    /// Whether both are clones of one version.
-    pub(crate) fn is_same(&self, other: &Version) -> bool {
-        std::ptr::eq(self.fields(), other.fields())
-    }
-
     /// The key.
     pub fn key(&self) -> &[u8] {
         self.fields().key.as_ref()

@@ -1,6 +1,7 @@
-//! Watches. Each is a place in the history: one that is up to date is handed the changes that concern it, and one that is behind
-//! reads the history by itself until it has caught up. So a slow reader costs nothing, and no change falls between the two ways.
+//! Watches. Each is a place in the history: one that is up to date reads the queue of its span, and one that is behind reads the
+//! history by itself until it has caught up. So a slow reader costs nothing, and no change falls between the two ways.
 
+mod feed;
 mod index;
 
 use crate::history::Change;
@@ -8,12 +9,10 @@ use crate::keyspace::Keyspace;
 use crate::span::Span;
 use crate::version::Version;
 use berth_etcd3::Bytes;
+use feed::{Feed, Order, Run};
 use index::Index;
-use std::collections::VecDeque;
+use slab::Slab;
 use std::sync::Arc;
-
-/// Changes that wait for one watch. With more, it falls behind.
-const MAX_QUEUED: usize = 1_000;
 
 /// Changes that one call looks through for a watch that is behind, before it stops at the end of a revision.
 const MAX_SCANNED: usize = 1_024;
@@ -56,13 +55,13 @@ pub struct WatchSlot(usize);
 /// The next changes of a watch: whole revisions, in order.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The changes; maybe none.
-    pub changes: Vec<Change>,
+    /// The changes; maybe none. Watches that take the same share them.
+    pub changes: Arc<[Change]>,
     /// With them the watch has had everything up to this revision.
     pub through: i64,
     /// There is more, and nobody will say so.
     pub more: bool,
-    /// How many watches got the last change that was handed to this one.
+    /// How many watches got the last change of this one's span; 0 if it is behind.
     pub audience: usize,
 }
 
@@ -70,37 +69,31 @@ pub struct Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overtaken(pub i64);
 
+/// Where a watch finds its next changes.
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    /// It has had all.
+    Idle,
+    /// It joined its feed at this revision. If the feed does not serve that any more, it is behind.
+    Queued(i64),
+    /// It reads the history from this revision on.
+    Behind(i64),
+}
+
 #[derive(Debug)]
 struct Watch<T> {
     interest: Interest,
     owner: T,
-    queue: VecDeque<Change>,
-    /// The revision from which it reads the history by itself.
-    behind: Option<i64>,
-    /// See [`Batch::audience`].
-    audience: usize,
-}
-
-impl<T> Watch<T> {
-    fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.behind.is_none()
-    }
-
-    /// It has had nothing of `revision`, unless that is in its queue.
-    fn fall_behind(&mut self, revision: i64) {
-        let first = self.queue.front().map(|change| change.version.modified());
-        self.behind
-            .get_or_insert(first.unwrap_or(revision).max(self.interest.start));
-        self.queue = VecDeque::new();
-    }
+    feed: usize,
+    place: Place,
 }
 
 /// All watches of a member. `T` tells who owns one.
 #[derive(Debug)]
 pub struct Watches<T> {
     keyspace: Arc<Keyspace>,
-    slots: Vec<Option<Watch<T>>>,
-    free: Vec<usize>,
+    slots: Slab<Watch<T>>,
+    feeds: Slab<Feed>,
     index: Index,
 }
 
@@ -109,8 +102,8 @@ impl<T> Watches<T> {
     pub fn new(keyspace: Arc<Keyspace>) -> Watches<T> {
         Watches {
             keyspace,
-            slots: Vec::new(),
-            free: Vec::new(),
+            slots: Slab::new(),
+            feeds: Slab::new(),
             index: Index::default(),
         }
     }
@@ -122,38 +115,56 @@ impl<T> Watches<T> {
 
     /// How many are open.
     pub fn count(&self) -> usize {
-        self.slots.len() - self.free.len()
+        self.slots.len()
     }
 
     /// How many are behind, and how many changes wait for the others.
     pub fn backlog(&self) -> (usize, usize) {
-        let open = || self.slots.iter().flatten();
-        let behind = open().filter(|watch| watch.behind.is_some()).count();
-        (behind, open().map(|watch| watch.queue.len()).sum())
+        let (mut behind, mut waiting) = (0, 0);
+        for (_, watch) in &self.slots {
+            let feed = &self.feeds[watch.feed];
+            match watch.place {
+                Place::Idle => {}
+                Place::Queued(from) if feed.serves(from) => waiting += feed.since(from).len(),
+                Place::Queued(_) | Place::Behind(_) => behind += 1,
+            }
+        }
+        (behind, waiting)
     }
 
     /// Opens a watch. Its owner calls [`Watches::take`] once without being told to.
     pub fn open(&mut self, interest: Interest, owner: T) -> WatchSlot {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            self.slots.len() - 1
-        });
-        self.index.add(interest.span(), slot);
-        self.slots[slot] = Some(Watch {
-            behind: Some(interest.start).filter(|start| *start <= self.keyspace.revision()),
+        let number = self.index.add(&interest, || self.feeds.insert(Feed::default()));
+        let feed = &mut self.feeds[number];
+        feed.watches += 1;
+        let place = if interest.start <= self.keyspace.revision() {
+            Place::Behind(interest.start)
+        } else {
+            feed.idle.insert(self.slots.vacant_key());
+            Place::Idle
+        };
+        WatchSlot(self.slots.insert(Watch {
             interest,
             owner,
-            queue: VecDeque::new(),
-            audience: 0,
-        });
-        WatchSlot(slot)
+            feed: number,
+            place,
+        }))
     }
 
     /// Closes a watch.
     pub fn close(&mut self, WatchSlot(slot): WatchSlot) {
-        if let Some(watch) = self.slots.get_mut(slot).and_then(Option::take) {
-            self.index.remove(watch.interest.span(), slot);
-            self.free.push(slot);
+        let Some(watch) = self.slots.try_remove(slot) else {
+            return;
+        };
+        let feed = &mut self.feeds[watch.feed];
+        feed.watches -= 1;
+        feed.idle.remove(&slot);
+        if let Place::Queued(from) = watch.place {
+            feed.leave(from);
+        }
+        if feed.watches == 0 {
+            self.feeds.remove(watch.feed);
+            self.index.remove(&watch.interest);
         }
     }
 
@@ -165,34 +176,39 @@ impl<T> Watches<T> {
             return;
         }
         if next < keyspace.compacted() {
-            // The member jumped ahead by a snapshot.
-            for watch in self.slots.iter_mut().flatten() {
-                if watch.is_idle() {
-                    wake(&watch.owner);
-                }
-                watch.fall_behind(next);
-            }
-            return;
+            return self.jump(next, wake);
         }
         let mut concerned = Vec::new();
         for change in keyspace.changes_since(next) {
             concerned.clear();
-            self.index.find(change.version.key(), |slot| concerned.push(slot));
-            for slot in &concerned {
-                let Some(watch) = &mut self.slots[*slot] else {
-                    continue;
-                };
-                if watch.behind.is_some() || !watch.interest.wants(&change.version) {
-                    continue;
-                }
-                watch.audience = concerned.len();
-                if watch.queue.is_empty() {
-                    wake(&watch.owner);
-                }
-                watch.queue.push_back(change.clone());
-                if watch.queue.len() > MAX_QUEUED {
-                    watch.fall_behind(change.version.modified());
-                }
+            concerned.extend(self.index.find(change.version.key()));
+            let audience = concerned.iter().map(|feed| self.feeds[*feed].watches).sum();
+            for feed in &concerned {
+                let (feed, revision) = (&mut self.feeds[*feed], change.version.modified());
+                let mut idle = std::mem::take(&mut feed.idle);
+                idle.retain(|slot| {
+                    let watch = &mut self.slots[*slot];
+                    let wants = watch.interest.wants(&change.version);
+                    if wants {
+                        watch.place = feed.join(revision);
+                        wake(&watch.owner);
+                    }
+                    !wants
+                });
+                (feed.idle, feed.audience) = (idle, audience);
+                feed.push(change);
+            }
+        }
+    }
+
+    /// The member jumped ahead by a snapshot, so nobody was told of the revisions from `next` on.
+    fn jump(&mut self, next: i64, mut wake: impl FnMut(&T)) {
+        for (_, feed) in &mut self.feeds {
+            feed.interrupt();
+            for slot in std::mem::take(&mut feed.idle) {
+                let watch = &mut self.slots[slot];
+                watch.place = Place::Behind(next.max(watch.interest.start));
+                wake(&watch.owner);
             }
         }
     }
@@ -201,72 +217,71 @@ impl<T> Watches<T> {
     pub fn take(&mut self, WatchSlot(slot): WatchSlot, most_bytes: u64) -> Result<Batch, Overtaken> {
         let keyspace = &self.keyspace;
         let mut batch = Batch {
-            changes: Vec::new(),
+            changes: Arc::default(),
             through: keyspace.revision(),
             more: false,
             audience: 0,
         };
-        let Some(Some(watch)) = self.slots.get_mut(slot) else {
+        let Some(watch) = self.slots.get_mut(slot) else {
             return Ok(batch);
         };
-        batch.audience = std::mem::take(&mut watch.audience);
-        let next = match watch.behind {
-            Some(from) if from < keyspace.compacted() => return Err(Overtaken(keyspace.compacted())),
-            Some(from) => {
-                let Watch { interest, .. } = watch;
+        let (feed, interest) = (&mut self.feeds[watch.feed], &watch.interest);
+        let next;
+        match watch.place {
+            Place::Idle => return Ok(batch),
+            Place::Queued(from) if feed.serves(from) => {
+                let order = Order {
+                    from,
+                    no_puts: interest.no_puts,
+                    no_deletes: interest.no_deletes,
+                    most_bytes,
+                };
+                let wants = |version: &Version| interest.wants(version);
+                (batch.changes, next) = feed.run(order, |feed| fill(feed.since(from), wants, most_bytes));
+                batch.audience = feed.audience;
+                watch.place = next.map_or(Place::Idle, |next| feed.join(next));
+                feed.leave(from);
+            }
+            Place::Queued(from) | Place::Behind(from) if from < keyspace.compacted() => {
+                return Err(Overtaken(keyspace.compacted()));
+            }
+            Place::Queued(from) | Place::Behind(from) => {
                 let wants =
                     |version: &Version| interest.span().contains(version.key()) && interest.wants(version);
-                watch.behind = fill(
-                    &mut batch.changes,
-                    keyspace.changes_since(from),
-                    wants,
-                    most_bytes,
-                );
-                watch.behind
+                (batch.changes, next) = fill(keyspace.changes_since(from), wants, most_bytes);
+                watch.place = next.map_or(Place::Idle, Place::Behind);
             }
-            None if watch.queue.iter().map(Change::bytes).sum::<u64>() <= most_bytes => {
-                batch.changes = std::mem::take(&mut watch.queue).into();
-                None
-            }
-            None => {
-                let next = fill(&mut batch.changes, watch.queue.iter(), |_| true, most_bytes);
-                watch.queue.drain(..batch.changes.len());
-                if next.is_none() {
-                    watch.queue = VecDeque::new();
-                }
-                next
-            }
-        };
-        if let Some(next) = next {
-            (batch.through, batch.more) = (next - 1, true);
+        }
+        match next {
+            Some(next) => (batch.through, batch.more) = (next - 1, true),
+            None => drop(feed.idle.insert(slot)),
         }
         Ok(batch)
     }
 }
 
-/// Takes the wanted changes of whole revisions, and gives the first revision that it left.
+/// Takes the wanted changes of whole revisions.
 fn fill<'a>(
-    taken: &mut Vec<Change>,
     changes: impl Iterator<Item = &'a Change>,
     wants: impl Fn(&Version) -> bool,
     most_bytes: u64,
-) -> Option<i64> {
-    let (mut revision, mut begins_at, mut bytes) = (0, 0, 0);
+) -> Run {
+    let (mut taken, mut revision, mut begins_at, mut bytes) = (Vec::new(), 0, 0, 0);
     for (scanned, change) in changes.enumerate() {
         if change.version.modified() != revision {
             (revision, begins_at) = (change.version.modified(), taken.len());
             if scanned >= MAX_SCANNED {
-                return Some(revision);
+                return (taken.into(), Some(revision));
             }
         }
         if wants(&change.version) {
             bytes += change.bytes();
             if bytes > most_bytes && begins_at > 0 {
                 taken.truncate(begins_at);
-                return Some(revision);
+                return (taken.into(), Some(revision));
             }
             taken.push(change.clone());
         }
     }
-    None
+    (taken.into(), None)
 }

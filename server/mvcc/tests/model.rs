@@ -369,6 +369,94 @@ fn a_watch_that_nobody_reads_falls_behind_and_misses_nothing() {
     );
 }
 
+/// A watch of the keys `k…`, which takes only when it was woken or was told of more.
+struct Reader {
+    slot: WatchSlot,
+    interest: Interest,
+    /// The revisions that it has had.
+    had: Vec<i64>,
+    is_due: bool,
+}
+
+impl Reader {
+    fn take(&mut self, watches: &mut Watches<usize>, most_bytes: u64) {
+        let batch = watches.take(self.slot, most_bytes).expect("no compaction");
+        self.had
+            .extend(batch.changes.iter().map(|change| change.version.modified()));
+        self.is_due = batch.more;
+    }
+}
+
+#[test]
+fn watches_of_one_span_miss_nothing_at_any_pace() {
+    for seed in 0..8 {
+        let (mut rng, mut keyspace) = (Rng::with_seed(seed), Keyspace::default());
+        let (mut watches, mut readers) = (Watches::new(Arc::new(keyspace.clone())), Vec::<Reader>::new());
+        // The revision of each change, and whether it is a delete.
+        let (mut changes, mut fell_behind) = (Vec::new(), false);
+        for round in 0..400 {
+            if round % 20 == 0 {
+                let interest = Interest {
+                    key: "k".into(),
+                    end: "l".into(),
+                    start: (keyspace.revision() + rng.i64(-2..5)).max(1),
+                    no_puts: rng.u8(..4) == 0,
+                    no_deletes: rng.u8(..4) == 0,
+                };
+                let (slot, had) = (watches.open(interest.clone(), readers.len()), Vec::new());
+                readers.push(Reader {
+                    slot,
+                    interest,
+                    had,
+                    is_due: true,
+                });
+            }
+            for _ in 0..if rng.u8(..100) == 0 {
+                1_200
+            } else {
+                rng.usize(..20)
+            } {
+                put(&mut keyspace, format!("k{}", changes.len()));
+                changes.push((keyspace.revision(), false));
+            }
+            if rng.u8(..10) == 0 {
+                let count = keyspace.key_count();
+                delete_all(&mut keyspace);
+                changes.extend(std::iter::repeat_n((keyspace.revision(), true), count));
+            }
+            watches.advance(&Arc::new(keyspace.clone()), |number| {
+                readers[*number].is_due = true
+            });
+            fell_behind |= watches.backlog().0 > 1;
+            for (number, reader) in readers.iter_mut().enumerate() {
+                if reader.is_due && rng.usize(..=number * number / 4) == 0 {
+                    reader.take(&mut watches, [1, 5_000, 1 << 20][rng.usize(..3)]);
+                }
+            }
+        }
+        for mut reader in readers {
+            while reader.is_due {
+                reader.take(&mut watches, 1 << 20);
+            }
+            let Interest {
+                start,
+                no_puts,
+                no_deletes,
+                ..
+            } = reader.interest;
+            let wanted = changes
+                .iter()
+                .filter(|(at, deletes)| *at >= start && !if *deletes { no_deletes } else { no_puts });
+            assert!(
+                wanted.map(|(at, _)| at).eq(&reader.had),
+                "seed {seed}: {:?}",
+                reader.interest
+            );
+        }
+        assert!(fell_behind && watches.backlog() == (0, 0), "seed {seed}");
+    }
+}
+
 /// etcd-io/etcd#19179, and #16779 for the room.
 #[test]
 fn a_compaction_at_a_delete_frees_its_keys_and_keeps_its_events() {

@@ -7,7 +7,6 @@
 //!                     └───────► live                        answers that stay open
 //! ```
 
-mod authority;
 mod connection;
 mod direct;
 #[cfg(test)]
@@ -15,6 +14,7 @@ mod fuzz;
 mod http2;
 mod listener;
 mod live;
+mod stall;
 
 pub(crate) use listener::Serving;
 

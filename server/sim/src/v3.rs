@@ -268,7 +268,7 @@ impl World {
         match watcher.watches.take(watcher.slot, clients.prng.below(3_000)) {
             Ok(mut batch) => {
                 if self.plant == Some(PlantedBug::V3RevisionDivided) {
-                    batch.changes.truncate(3);
+                    batch.changes = batch.changes.iter().take(3).cloned().collect();
                 } else if self.plant == Some(PlantedBug::V3ProgressEarly) {
                     batch.through = keyspace.revision();
                 }

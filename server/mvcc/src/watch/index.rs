@@ -1,70 +1,57 @@
-//! Which watches a key concerns: single keys and prefixes by look-up, other ranges by a scan.
+//! Which feeds a key concerns: single keys and prefixes by look-up, other ranges by a scan.
 
+use super::Interest;
 use crate::span::Span;
+use berth_etcd3::Bytes;
 use berth_etcd3::kv::prefix_end;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-type Slots = BTreeSet<usize>;
-
+/// The number of the feed of each span.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    keys: BTreeMap<Vec<u8>, Slots>,
+    keys: BTreeMap<Bytes, usize>,
     /// By their length: a key is looked up once for each length that there is.
-    prefixes: BTreeMap<usize, BTreeMap<Vec<u8>, Slots>>,
-    ranges: BTreeMap<(Vec<u8>, Vec<u8>), Slots>,
+    prefixes: BTreeMap<usize, BTreeMap<Bytes, usize>>,
+    ranges: BTreeMap<(Bytes, Bytes), usize>,
 }
 
 impl Index {
-    pub(super) fn add(&mut self, span: Span<'_>, slot: usize) {
-        let key = span.key.to_vec();
-        let slots = if span.end.is_empty() {
-            self.keys.entry(key).or_default()
-        } else if is_prefix(span) {
-            self.prefixes
-                .entry(key.len())
-                .or_default()
-                .entry(key)
-                .or_default()
+    /// The feed of a span; `new` makes one if it has none.
+    pub(super) fn add(&mut self, Interest { key, end, .. }: &Interest, new: impl FnOnce() -> usize) -> usize {
+        if end.is_empty() {
+            *self.keys.entry(key.clone()).or_insert_with(new)
+        } else if prefix_end(key) == *end {
+            let prefixes = self.prefixes.entry(key.len()).or_default();
+            *prefixes.entry(key.clone()).or_insert_with(new)
         } else {
-            self.ranges.entry((key, span.end.to_vec())).or_default()
-        };
-        slots.insert(slot);
+            *self.ranges.entry((key.clone(), end.clone())).or_insert_with(new)
+        }
     }
 
-    pub(super) fn remove(&mut self, span: Span<'_>, slot: usize) {
-        let key = span.key.to_vec();
-        if span.end.is_empty() {
-            remove(&mut self.keys, &key, slot);
-        } else if !is_prefix(span) {
-            remove(&mut self.ranges, &(key, span.end.to_vec()), slot);
+    pub(super) fn remove(&mut self, Interest { key, end, .. }: &Interest) {
+        if end.is_empty() {
+            self.keys.remove(key);
+        } else if prefix_end(key) != *end {
+            self.ranges.remove(&(key.clone(), end.clone()));
         } else if let Some(prefixes) = self.prefixes.get_mut(&key.len()) {
-            remove(prefixes, &key, slot);
+            prefixes.remove(key);
             if prefixes.is_empty() {
                 self.prefixes.remove(&key.len());
             }
         }
     }
 
-    pub(super) fn find(&self, key: &[u8], found: impl FnMut(usize)) {
+    pub(super) fn find<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
         let lengths = self.prefixes.range(..=key.len());
         let prefixes = lengths.filter_map(|(length, prefixes)| prefixes.get(&key[..*length]));
         let ranges = self.ranges.iter();
         let ranges =
-            ranges.filter_map(|((first, end), slots)| Span::new(first, end).contains(key).then_some(slots));
-        let all = self.keys.get(key).into_iter().chain(prefixes).chain(ranges);
-        all.flatten().copied().for_each(found);
-    }
-}
-
-fn is_prefix(span: Span<'_>) -> bool {
-    prefix_end(span.key) == span.end
-}
-
-fn remove<K: Ord>(map: &mut BTreeMap<K, Slots>, key: &K, slot: usize) {
-    if map
-        .get_mut(key)
-        .is_some_and(|slots| slots.remove(&slot) && slots.is_empty())
-    {
-        map.remove(key);
+            ranges.filter_map(|((first, end), feed)| Span::new(first, end).contains(key).then_some(feed));
+        self.keys
+            .get(key)
+            .into_iter()
+            .chain(prefixes)
+            .chain(ranges)
+            .copied()
     }
 }

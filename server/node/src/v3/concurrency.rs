@@ -328,7 +328,7 @@ impl Changes {
     }
 
     /// The next changes of any of them.
-    async fn next(&mut self) -> Result<Vec<Change>, Error> {
+    async fn next(&mut self) -> Result<Arc<[Change]>, Error> {
         loop {
             self.bell.take();
             let mut more = false;

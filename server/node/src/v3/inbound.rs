@@ -7,6 +7,7 @@ use crate::v2::body::{self, FormError};
 use berth_etcd3::json::{self, Json};
 use berth_etcd3::{Error, Message};
 use berth_grpc::{Code, Messages};
+use berth_http2::RequestBody;
 use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -31,7 +32,7 @@ impl<M: Message + Json + 'static> Wire for M {}
 /// The body of a call.
 #[derive(Debug)]
 pub(super) enum Inbound {
-    Grpc(Messages<Incoming>),
+    Grpc(Messages<RequestBody>),
     /// Documents one after the other, and what was read of the next.
     Json(Incoming, BytesMut),
 }

@@ -6,6 +6,7 @@ mod beside;
 mod client;
 mod direct;
 mod fuzz;
+mod grpc;
 mod keys;
 mod life;
 mod limits;

@@ -1,0 +1,363 @@
+//! The open streams of a connection: their turns, and the windows in both directions (RFC 9113, 5.2).
+
+use crate::Service;
+use crate::body::{Inbox, RequestBody, RunQueue};
+use crate::frame::{FIRST_WINDOW, MAX_31_BITS, Reason, Violation};
+use crate::output::Output;
+use bytes::{Buf as _, Bytes};
+use futures_util::{FutureExt as _, StreamExt as _};
+use http::HeaderMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake as _, Waker};
+
+/// Calls at once on one connection; further ones wait in the client, unseen.
+pub(crate) const MAX_CALLS: u16 = 10_000;
+
+/// Bytes of requests that no call has read yet: on a connection, and on one of its streams.
+pub(crate) const CONNECTION_WINDOW: u32 = 1 << 20;
+pub(crate) const STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
+/// A window is widened when calls have read this much.
+const WIDENING: u32 = 32 << 10;
+
+/// What the client has sent within one of the server's windows, and was not given back.
+#[derive(Debug, Default)]
+struct Received {
+    /// Bytes that wait for their calls.
+    unread: usize,
+    /// Bytes that calls have read, padding, and bytes of streams that are gone.
+    spent: usize,
+}
+
+impl Received {
+    fn has_room(&self, bytes: usize, window: u32) -> bool {
+        self.unread + self.spent + bytes <= window as usize
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.unread -= bytes;
+        self.spent += bytes;
+    }
+
+    fn widen(&mut self, stream: u32, output: &mut Output) {
+        if let Ok(spent @ WIDENING..) = u32::try_from(self.spent) {
+            output.widen(stream, spent);
+            self.spent = 0;
+        }
+    }
+}
+
+enum Work<S: Service> {
+    Calling(S::Call),
+    /// With what is not sent of its last piece.
+    Answering(S::Answer, Bytes),
+}
+
+struct Stream<S: Service> {
+    work: Work<S>,
+    inbox: Arc<Inbox>,
+    received: Received,
+    /// The client has sent all.
+    is_complete: bool,
+    /// What the client has granted beyond the initial window, less what was sent.
+    credit: i64,
+    /// It stands in [`Calls::line`].
+    is_in_line: bool,
+    /// Nothing of it was sent since the last look.
+    is_stalled: bool,
+}
+
+/// What a stream waits for after its turn.
+enum Turn {
+    /// Its call, or its own window.
+    Waits,
+    /// Room in the output, or in the connection's window.
+    NeedsRoom,
+    Ended,
+}
+
+pub(crate) struct Calls<S: Service> {
+    service: S,
+    streams: BTreeMap<u32, Stream<S>>,
+    pub(crate) queue: Arc<RunQueue>,
+    /// The streams whose turn it is; kept for its memory.
+    turns: Vec<u32>,
+    /// The streams that need room, which they get one after the other.
+    line: VecDeque<u32>,
+    received: Received,
+    /// What the server may send: on the connection, and on a new stream.
+    window: i64,
+    initial_window: i64,
+    /// The initial window has grown, so any stream may be able to go on.
+    has_grown: bool,
+    /// Bytes of answers that wait for a window or for room.
+    held: usize,
+}
+
+impl<S: Service> Calls<S> {
+    pub(crate) fn new(service: S) -> Calls<S> {
+        Calls {
+            service,
+            streams: BTreeMap::new(),
+            queue: Arc::default(),
+            turns: Vec::new(),
+            line: VecDeque::new(),
+            received: Received::default(),
+            window: FIRST_WINDOW.into(),
+            initial_window: FIRST_WINDOW.into(),
+            has_grown: false,
+            held: 0,
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.streams.len()
+    }
+
+    pub(crate) fn holds_answers(&self) -> bool {
+        self.held > 0
+    }
+
+    /// The bytes of those answers of which nothing was sent since the last call.
+    pub(crate) fn stalled_bytes(&mut self) -> usize {
+        let look = |stream: &mut Stream<S>| {
+            let unsent = stream.unsent();
+            std::mem::replace(&mut stream.is_stalled, unsent > 0).then_some(unsent)
+        };
+        self.streams.values_mut().filter_map(look).sum()
+    }
+
+    /// Begins a call. It runs at the next turn, when all that came with its head is there.
+    pub(crate) fn open(&mut self, id: u32, path: &str, metadata: HeaderMap, is_complete: bool) {
+        let inbox = Inbox::new(id, &self.queue);
+        inbox.deliver(&[], is_complete);
+        inbox.wake_by_ref();
+        let call = self.service.call(path, metadata, RequestBody(Arc::clone(&inbox)));
+        let stream = Stream {
+            work: Work::Calling(call),
+            inbox,
+            received: Received::default(),
+            is_complete,
+            credit: 0,
+            is_in_line: false,
+            is_stalled: false,
+        };
+        self.streams.insert(id, stream);
+    }
+
+    /// Hands a call more of its request, which took `length` bytes with its padding.
+    pub(crate) fn deliver(
+        &mut self,
+        id: u32,
+        (bytes, length): (&[u8], usize),
+        is_last: bool,
+        output: &mut Output,
+    ) -> Result<(), Violation> {
+        if !self.received.has_room(length, CONNECTION_WINDOW) {
+            return Err(Reason::FlowControl.because("the client has sent more than the connection's window"));
+        }
+        self.received.spent += length;
+        match self.streams.get_mut(&id) {
+            // The client may not have heard of its end yet.
+            None => {}
+            Some(stream) if stream.is_complete => self.reset(id, Reason::StreamClosed, output),
+            Some(stream) if !stream.received.has_room(length, STREAM_WINDOW) => {
+                self.reset(id, Reason::FlowControl, output);
+            }
+            Some(stream) => {
+                stream.received.spent += length;
+                for received in [&mut stream.received, &mut self.received] {
+                    received.spent -= bytes.len();
+                    received.unread += bytes.len();
+                }
+                stream.is_complete = is_last;
+                stream.inbox.deliver(bytes, is_last);
+                stream.widen(id, output);
+            }
+        }
+        Ok(())
+    }
+
+    /// The client lets the server send more on the connection.
+    pub(crate) fn grant(&mut self, bytes: u32) -> Result<(), Violation> {
+        self.window += i64::from(bytes);
+        if bytes == 0 {
+            Err(Reason::Protocol.because("a window is widened by nothing"))
+        } else if self.window > MAX_31_BITS.into() {
+            Err(Reason::FlowControl.because("the connection's window has more than 2 GiB"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The same for one stream.
+    pub(crate) fn grant_stream(&mut self, id: u32, bytes: u32, output: &mut Output) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return;
+        };
+        stream.credit += i64::from(bytes);
+        if bytes == 0 {
+            self.reset(id, Reason::Protocol, output);
+        } else if self.initial_window + stream.credit > MAX_31_BITS.into() {
+            self.reset(id, Reason::FlowControl, output);
+        } else {
+            stream.resume();
+        }
+    }
+
+    pub(crate) fn set_initial_window(&mut self, bytes: u32) {
+        self.has_grown |= i64::from(bytes) > self.initial_window;
+        self.initial_window = bytes.into();
+    }
+
+    /// Ends a stream and tells the client why.
+    pub(crate) fn reset(&mut self, id: u32, reason: Reason, output: &mut Output) {
+        if self.close(id) {
+            output.reset(id, reason);
+        }
+    }
+
+    /// Drops a stream's call. False if it had ended before.
+    pub(crate) fn close(&mut self, id: u32) -> bool {
+        let Some(stream) = self.streams.remove(&id) else {
+            return false;
+        };
+        self.received.spend(stream.received.unread);
+        self.held -= stream.unsent();
+        // A client that grants nothing and cancels its calls would make the line grow for ever.
+        if self.line.len() > 2 * self.streams.len() {
+            self.line.retain(|id| self.streams.contains_key(id));
+        }
+        true
+    }
+
+    /// Whether streams wait for room that there is.
+    pub(crate) fn can_send(&self, output: &Output) -> bool {
+        !self.line.is_empty() && self.window > 0 && output.room() > 0
+    }
+
+    /// Gives one turn to each stream that wants one. Those that were woken go first, so a short answer does not wait for long ones.
+    pub(crate) fn run(&mut self, output: &mut Output) {
+        if std::mem::take(&mut self.has_grown) {
+            self.streams.values().for_each(Stream::resume);
+        }
+        let mut turns = std::mem::take(&mut self.turns);
+        self.queue.swap(&mut turns);
+        for id in turns.drain(..) {
+            self.turn(id, false, output);
+        }
+        self.turns = turns;
+        while self.can_send(output)
+            && let Some(id) = self.line.pop_front()
+        {
+            self.turn(id, true, output);
+        }
+        self.received.widen(0, output);
+    }
+
+    fn turn(&mut self, id: u32, is_from_line: bool, output: &mut Output) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return;
+        };
+        if is_from_line {
+            stream.is_in_line = false;
+        } else {
+            stream.inbox.begin_turn();
+        }
+        self.held -= stream.unsent();
+        let turn = stream.work(id, self.initial_window, &mut self.window, output);
+        self.held += stream.unsent();
+        if stream.received.unread > 0 {
+            let read = stream.received.unread - stream.inbox.unread();
+            stream.received.spend(read);
+            self.received.spend(read);
+        }
+        match turn {
+            Turn::Ended if stream.is_complete => drop(self.close(id)),
+            // The client need not send the rest.
+            Turn::Ended => self.reset(id, Reason::NoError, output),
+            Turn::Waits => stream.widen(id, output),
+            Turn::NeedsRoom => {
+                stream.widen(id, output);
+                if !std::mem::replace(&mut stream.is_in_line, true) {
+                    self.line.push_back(id);
+                }
+            }
+        }
+    }
+}
+
+impl<S: Service> Stream<S> {
+    fn widen(&mut self, id: u32, output: &mut Output) {
+        if !self.is_complete {
+            self.received.widen(id, output);
+        }
+    }
+
+    fn unsent(&self) -> usize {
+        match &self.work {
+            Work::Calling(_) => 0,
+            Work::Answering(_, unsent) => unsent.len(),
+        }
+    }
+
+    /// Its window has grown.
+    fn resume(&self) {
+        if self.unsent() > 0 {
+            self.inbox.wake_by_ref();
+        }
+    }
+
+    /// Lets the call go on, and sends of its answer what there is room for. An answer is asked for its next piece only when the
+    /// last one is sent.
+    fn work(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut Output) -> Turn {
+        let waker = Waker::from(Arc::clone(&self.inbox));
+        let context = &mut Context::from_waker(&waker);
+        loop {
+            match &mut self.work {
+                Work::Calling(call) => match call.poll_unpin(context) {
+                    Poll::Pending => return Turn::Waits,
+                    Poll::Ready(Ok(answer)) => {
+                        output.begin(id);
+                        self.work = Work::Answering(answer, Bytes::new());
+                    }
+                    Poll::Ready(Err(status)) => {
+                        output.fail(id, status);
+                        return Turn::Ended;
+                    }
+                },
+                Work::Answering(answer, unsent) if unsent.is_empty() => match answer.poll_next_unpin(context)
+                {
+                    Poll::Pending => return Turn::Waits,
+                    Poll::Ready(Some(Ok(piece))) => *unsent = piece,
+                    Poll::Ready(end) => {
+                        output.end(id, end.transpose().map(drop));
+                        return Turn::Ended;
+                    }
+                },
+                Work::Answering(..) if initial_window + self.credit <= 0 => return Turn::Waits,
+                Work::Answering(..) if *window <= 0 || output.room() == 0 => return Turn::NeedsRoom,
+                Work::Answering(_, unsent) => {
+                    let allowed = usize::try_from((initial_window + self.credit).min(*window)).unwrap_or(0);
+                    let count = unsent.len().min(allowed).min(output.room());
+                    output.data(id, &unsent[..count]);
+                    unsent.advance(count);
+                    if unsent.is_empty() {
+                        // An empty rest would keep its piece's memory.
+                        *unsent = Bytes::new();
+                    }
+                    let count = count.cast_signed() as i64;
+                    self.is_stalled = false;
+                    self.credit -= count;
+                    *window -= count;
+                }
+            }
+        }
+    }
+}
+
+impl<S: Service> Drop for Stream<S> {
+    fn drop(&mut self) {
+        self.inbox.close();
+    }
+}

@@ -1,0 +1,137 @@
+//! A session on a socket: read, give the calls their turns, write.
+
+use crate::Service;
+use crate::frame::Violation;
+use crate::session::Session;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// What is read at a time. The buffer is on the stack, so an idle connection has none.
+const READ_BYTES: usize = 32 << 10;
+
+/// After so many rounds other connections get their turn.
+const ROUNDS: usize = 4;
+
+/// Why a connection has ended.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The socket failed.
+    #[error(transparent)]
+    Socket(#[from] io::Error),
+    /// The client broke the protocol.
+    #[error(transparent)]
+    Client(#[from] Violation),
+}
+
+/// A client's connection from its preface on. As a future it serves it to its end.
+pub struct Connection<I, S: Service> {
+    socket: I,
+    session: Box<Session<S>>,
+    /// The socket may still hold bytes that it has taken, as one with TLS does.
+    needs_flush: bool,
+}
+
+impl<I, S: Service> std::fmt::Debug for Connection<I, S> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let calls = self.session.calls.count();
+        formatter
+            .debug_struct("Connection")
+            .field("calls", &calls)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<I, S: Service> Connection<I, S> {
+    /// Nothing is read or written until it is polled.
+    pub fn new(socket: I, service: S) -> Connection<I, S> {
+        Connection {
+            socket,
+            session: Box::new(Session::new(service)),
+            needs_flush: false,
+        }
+    }
+
+    /// Tells the client to begin no more calls. The connection ends with the last of those that have begun.
+    pub fn shut_down(&mut self) {
+        self.session.warn();
+    }
+
+    /// Whether answers wait for the client.
+    pub fn holds_answers(&self) -> bool {
+        self.session.calls.holds_answers()
+    }
+
+    /// The bytes of those answers of which the client has taken nothing since the last call.
+    pub fn stalled_bytes(&mut self) -> usize {
+        self.session.calls.stalled_bytes()
+    }
+}
+
+impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Connection<I, S> {
+    /// Reads once. False if the client has left.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Error>> {
+        let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut buffer);
+        ready!(Pin::new(&mut self.socket).poll_read(context, &mut buffer))?;
+        if let Err(violation) = self.session.receive(buffer.filled()) {
+            // Nobody waits for such a client to take the reason.
+            drop(self.poll_write(context));
+            return Poll::Ready(Err(violation.into()));
+        }
+        Poll::Ready(Ok(!buffer.filled().is_empty()))
+    }
+
+    /// Sends all that waits.
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let output = &mut self.session.output;
+        while !output.unsent().is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(context, output.unsent()))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => output.advance(count),
+            }
+            self.needs_flush = true;
+        }
+        if self.needs_flush {
+            ready!(Pin::new(&mut self.socket).poll_flush(context))?;
+            self.needs_flush = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> {
+    type Output = Result<(), Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let this = self.get_mut();
+        this.session.calls.queue.wake_nobody();
+        let mut is_drained = false;
+        for _ in 0..ROUNDS {
+            if !is_drained && !this.session.output.is_full() {
+                match this.poll_read(context)? {
+                    Poll::Ready(true) => {}
+                    Poll::Ready(false) => return Poll::Ready(Ok(())),
+                    Poll::Pending => is_drained = true,
+                }
+            }
+            this.session.calls.run(&mut this.session.output);
+            if this.poll_write(context)?.is_ready() && this.session.is_over() {
+                return Pin::new(&mut this.socket)
+                    .poll_shutdown(context)
+                    .map_err(Error::from);
+            }
+            let Session { calls, output, .. } = &mut *this.session;
+            let has_work =
+                !is_drained && !output.is_full() || calls.can_send(output) || !calls.queue.is_empty();
+            if !has_work && calls.queue.may_sleep(context.waker()) {
+                output.rest();
+                return Poll::Pending;
+            }
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}

@@ -1,0 +1,145 @@
+//! Frames and their numbers (RFC 9113, 4.1, 6 and 7).
+
+/// The bytes with which a client begins.
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// Three bytes of length, the type, the flags, four bytes for the stream.
+pub(crate) const HEAD_BYTES: usize = 9;
+/// The longest payload in both directions, which every peer has to take.
+pub(crate) const MAX_PAYLOAD: usize = 16 << 10;
+
+/// The window of a connection and of a stream until a peer says otherwise.
+pub(crate) const FIRST_WINDOW: u32 = 65_535;
+/// The largest window, and the largest number of a stream.
+pub(crate) const MAX_31_BITS: u32 = u32::MAX >> 1;
+
+pub(crate) mod kind {
+    pub(crate) const DATA: u8 = 0;
+    pub(crate) const HEADERS: u8 = 1;
+    pub(crate) const PRIORITY: u8 = 2;
+    pub(crate) const RST_STREAM: u8 = 3;
+    pub(crate) const SETTINGS: u8 = 4;
+    pub(crate) const PUSH_PROMISE: u8 = 5;
+    pub(crate) const PING: u8 = 6;
+    pub(crate) const GOAWAY: u8 = 7;
+    pub(crate) const WINDOW_UPDATE: u8 = 8;
+    pub(crate) const CONTINUATION: u8 = 9;
+}
+
+pub(crate) mod flag {
+    pub(crate) const ACK: u8 = 1;
+    pub(crate) const END_STREAM: u8 = 1;
+    pub(crate) const END_HEADERS: u8 = 4;
+    pub(crate) const PADDED: u8 = 8;
+    pub(crate) const PRIORITY: u8 = 0x20;
+}
+
+pub(crate) mod setting {
+    pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
+    pub(crate) const ENABLE_PUSH: u16 = 2;
+    pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
+    pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
+    pub(crate) const MAX_FRAME_SIZE: u16 = 5;
+    pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
+}
+
+/// Why a stream or a connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    NoError = 0,
+    Protocol = 1,
+    FlowControl = 3,
+    StreamClosed = 5,
+    FrameSize = 6,
+    RefusedStream = 7,
+    Compression = 9,
+    EnhanceYourCalm = 11,
+    Http11Required = 13,
+}
+
+/// The client has broken the protocol, so its connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct Violation {
+    pub(crate) reason: Reason,
+    pub(crate) text: &'static str,
+}
+
+impl Reason {
+    pub(crate) const fn because(self, text: &'static str) -> Violation {
+        Violation { reason: self, text }
+    }
+}
+
+const WRONG_LENGTH: Violation = Reason::FrameSize.because("a frame has the wrong length for its type");
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Frame<'a> {
+    pub(crate) kind: u8,
+    flags: u8,
+    pub(crate) stream: u32,
+    pub(crate) payload: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// Takes the first frame out of some bytes, if all of it is there.
+    pub(crate) fn take(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
+        let Some((&[high, middle, low, kind, flags, stream @ ..], rest)) =
+            bytes.split_first_chunk::<HEAD_BYTES>()
+        else {
+            return Ok(None);
+        };
+        let length = usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]);
+        if length > MAX_PAYLOAD {
+            return Err(Reason::FrameSize.because("a frame has more than 16 KiB"));
+        }
+        let Some((payload, rest)) = rest.split_at_checked(length) else {
+            return Ok(None);
+        };
+        *bytes = rest;
+        Ok(Some(Frame {
+            kind,
+            flags,
+            stream: number(stream),
+            payload,
+        }))
+    }
+
+    pub(crate) fn has(&self, flag: u8) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// The payload of a type that has a fixed length.
+    pub(crate) fn fixed<const N: usize>(&self) -> Result<[u8; N], Violation> {
+        self.payload.try_into().map_err(|_| WRONG_LENGTH)
+    }
+
+    /// The payload of SETTINGS.
+    pub(crate) fn settings(&self) -> Result<impl Iterator<Item = (u16, u32)>, Violation> {
+        let (settings, []) = self.payload.as_chunks::<6>() else {
+            return Err(WRONG_LENGTH);
+        };
+        let read =
+            |&[high, low, value @ ..]: &[u8; 6]| (u16::from_be_bytes([high, low]), u32::from_be_bytes(value));
+        Ok(settings.iter().map(read))
+    }
+
+    /// The payload of DATA or HEADERS, without padding and priority.
+    pub(crate) fn content(&self) -> Result<&'a [u8], Violation> {
+        let mut content = self.payload;
+        let mut padding = 0;
+        if self.has(flag::PADDED) {
+            padding = usize::from(*content.split_off_first().ok_or(WRONG_LENGTH)?);
+        }
+        if self.kind == kind::HEADERS && self.has(flag::PRIORITY) {
+            content.split_off(..5).ok_or(WRONG_LENGTH)?;
+        }
+        let length = content.len().checked_sub(padding);
+        Ok(&content[..length.ok_or(Reason::Protocol.because("a frame is shorter than its padding"))?])
+    }
+}
+
+/// A number of 31 bits; the first bit is reserved.
+pub(crate) fn number(bytes: [u8; 4]) -> u32 {
+    u32::from_be_bytes(bytes) & MAX_31_BITS
+}

@@ -1,0 +1,63 @@
+//! The head of a request, field by field.
+
+use crate::frame::Reason;
+use crate::hpack;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// The longest head, as HPACK counts. So it has at most 512 fields.
+pub(crate) const MAX_HEAD_BYTES: u16 = 16 << 10;
+
+pub(crate) const CONTENT_TYPE: &[u8] = b"application/grpc";
+
+/// Why a request is no call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault {
+    TooLong,
+    Reset(Reason),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Head {
+    path: Option<String>,
+    /// All fields but those that the protocols define for each call: most calls have no others, and so allocate nothing here.
+    metadata: HeaderMap,
+    is_grpc: bool,
+    is_malformed: bool,
+    bytes: usize,
+}
+
+impl Head {
+    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
+        self.bytes += hpack::size(name, value);
+        if self.bytes > usize::from(MAX_HEAD_BYTES) {
+            return;
+        }
+        match name {
+            b":path" => {
+                let path = String::from_utf8_lossy(value).into_owned();
+                self.is_malformed |= self.path.replace(path).is_some();
+            }
+            b"content-type" => self.is_grpc = value.starts_with(CONTENT_TYPE),
+            // The authority is not checked: etcd's Go client 3.4 sends a whole URL there, and 3.5.0 `#initially=[…]`.
+            b":authority" | b":method" | b":scheme" => {}
+            b"te" | b"user-agent" | b"content-length" | b"grpc-timeout" | b"grpc-accept-encoding" => {}
+            _ => match (HeaderName::from_lowercase(name), HeaderValue::from_bytes(value)) {
+                (Ok(name), Ok(value)) => self.is_malformed |= self.metadata.try_append(name, value).is_err(),
+                _ => self.is_malformed = true,
+            },
+        }
+    }
+
+    /// The path and the metadata.
+    pub(crate) fn into_call(self) -> Result<(String, HeaderMap), Fault> {
+        if self.bytes > usize::from(MAX_HEAD_BYTES) {
+            return Err(Fault::TooLong);
+        }
+        let path = self.path.filter(|path| !path.is_empty() && !self.is_malformed);
+        let path = path.ok_or(Fault::Reset(Reason::Protocol))?;
+        if !self.is_grpc {
+            return Err(Fault::Reset(Reason::Http11Required));
+        }
+        Ok((path, self.metadata))
+    }
+}

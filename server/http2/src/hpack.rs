@@ -1,0 +1,170 @@
+//! HPACK, the compression of header fields (RFC 7541).
+
+mod huffman;
+mod table;
+
+use table::Table;
+pub(crate) use table::{TABLE_BYTES, size};
+
+/// Reads the blocks of one connection, each of which may refer to earlier ones.
+#[derive(Debug, Default)]
+pub(crate) struct Decoder {
+    table: Table,
+    /// Where a name and a value in Huffman's code are spelt out.
+    texts: [Vec<u8>; 2],
+}
+
+impl Decoder {
+    /// Hands over each name and value. None if the block is damaged; no later one can be read then.
+    pub(crate) fn decode(&mut self, mut block: &[u8], mut found: impl FnMut(&[u8], &[u8])) -> Option<()> {
+        while block.first().is_some_and(|first| first.leading_zeros() == 2) {
+            self.table.resize(integer(&mut block, 5)?)?;
+        }
+        while let Some(first) = block.first() {
+            let (bits, is_kept) = match first.leading_zeros() {
+                0 => {
+                    let (name, value) = self.table.get(integer(&mut block, 7)?)?;
+                    found(name, value);
+                    continue;
+                }
+                1 => (6, true),
+                2 => return None,
+                _ => (4, false),
+            };
+            let [name, value] = &mut self.texts;
+            let name = match integer(&mut block, bits)? {
+                0 => text(&mut block, name)?,
+                number => self.table.get(number)?.0,
+            };
+            let value = text(&mut block, value)?;
+            found(name, value);
+            if is_kept {
+                self.table.add(name.to_vec(), value.to_vec());
+            }
+        }
+        Some(())
+    }
+}
+
+/// Takes a number that begins in the low `bits` of a byte. None if it is cut off or takes more than five bytes.
+fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
+    let most = (1 << bits) - 1;
+    let mut number = usize::from(*block.split_off_first()?) & most;
+    if number < most {
+        return Some(number);
+    }
+    for shift in [0, 7, 14, 21] {
+        let byte = usize::from(*block.split_off_first()?);
+        number += (byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+fn text<'a, 'b: 'a>(block: &mut &'b [u8], spelt: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    let is_coded = *block.first()? >= 0x80;
+    let length = integer(block, 7)?;
+    let bytes = block.split_off(..length)?;
+    if !is_coded {
+        return Some(bytes);
+    }
+    spelt.clear();
+    huffman::decode(bytes, spelt)?;
+    Some(spelt)
+}
+
+/// How a field that is spelt out begins.
+#[derive(Clone, Copy)]
+pub(crate) enum Literal {
+    /// It enters the client's table.
+    Kept = 0x40,
+    Passing = 0,
+}
+
+/// Adds a field, with name and value as they are.
+pub(crate) fn encode(literal: Literal, name: &[u8], value: &[u8], block: &mut Vec<u8>) {
+    block.push(literal as u8);
+    for text in [name, value] {
+        block.push(text.len().min(0x7f).to_le_bytes()[0]);
+        if let Some(mut rest) = text.len().checked_sub(0x7f) {
+            while rest >= 0x80 {
+                block.push(rest.to_le_bytes()[0] | 0x80);
+                rest >>= 7;
+            }
+            block.push(rest.to_le_bytes()[0]);
+        }
+        block.extend_from_slice(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Decoder, Literal, encode};
+
+    fn decode(decoder: &mut Decoder, block: &[u8]) -> Option<String> {
+        let mut fields = Vec::new();
+        decoder.decode(block, |name, value| {
+            fields.push(format!("{}={}", name.escape_ascii(), value.escape_ascii()));
+        })?;
+        Some(fields.join(" "))
+    }
+
+    /// RFC 7541, C.4.
+    #[test]
+    fn later_blocks_refer_to_earlier_ones() {
+        let mut decoder = Decoder::default();
+        let blocks: [(&[u8], &str); 3] = [
+            (
+                b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff",
+                ":method=GET :scheme=http :path=/ :authority=www.example.com",
+            ),
+            (
+                b"\x82\x86\x84\xbe\x58\x86\xa8\xeb\x10\x64\x9c\xbf",
+                ":method=GET :scheme=http :path=/ :authority=www.example.com cache-control=no-cache",
+            ),
+            (
+                b"\x82\x87\x85\xbf\x40\x88\x25\xa8\x49\xe9\x5b\xa9\x7d\x7f\x89\x25\xa8\x49\xe9\x5b\xb8\xe8\xb4\xbf",
+                ":method=GET :scheme=https :path=/index.html :authority=www.example.com custom-key=custom-value",
+            ),
+        ];
+        for (block, fields) in blocks {
+            assert_eq!(decode(&mut decoder, block).as_deref(), Some(fields));
+        }
+        // A table of 54 bytes holds only the last of them.
+        assert_eq!(
+            decode(&mut decoder, b"\x3f\x17\xbe").as_deref(),
+            Some("custom-key=custom-value")
+        );
+        assert_eq!(decode(&mut decoder, b"\xbf"), None);
+    }
+
+    #[test]
+    fn damaged_blocks_are_refused() {
+        let blocks: [&[u8]; 7] = [
+            b"\x80",
+            b"\xbe",
+            b"\x82\x20",
+            b"\x3f\xe2\x1f",
+            b"\x41\x05abc",
+            b"\xff\xff\xff\xff\xff\xff\x01",
+            b"\x00\x01a",
+        ];
+        for block in blocks {
+            assert_eq!(decode(&mut Decoder::default(), block), None, "{block:x?}");
+        }
+    }
+
+    #[test]
+    fn texts_of_all_lengths_come_back() {
+        for length in [0, 126, 127, 128, 254, 255, 16_510, 16_511] {
+            let (value, mut block) = ("v".repeat(length), Vec::new());
+            encode(Literal::Kept, b"n", value.as_bytes(), &mut block);
+            assert_eq!(
+                decode(&mut Decoder::default(), &block),
+                Some(format!("n={value}"))
+            );
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! HPACK's Huffman code. It is canonical: codes count up by length and then by byte, so their lengths say everything.
+
+/// The bits of each byte's code (RFC 7541, appendix B).
+#[rustfmt::skip]
+const LENGTHS: [u8; 256] = [
+    13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
+    28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
+    6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6,
+    5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 7, 8, 15, 6, 12, 10,
+    13, 6, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7,
+    7, 7, 7, 7, 7, 7, 7, 7, 8, 7, 8, 13, 19, 13, 14, 6,
+    15, 5, 6, 5, 6, 5, 6, 6, 6, 5, 7, 7, 6, 6, 6, 5,
+    6, 7, 6, 5, 5, 6, 7, 7, 7, 7, 7, 15, 11, 14, 13, 28,
+    20, 22, 20, 20, 22, 22, 22, 23, 22, 23, 23, 23, 23, 23, 24, 23,
+    24, 24, 22, 23, 24, 23, 23, 23, 23, 21, 22, 23, 22, 23, 23, 24,
+    22, 21, 20, 22, 22, 23, 23, 21, 23, 22, 22, 24, 21, 22, 23, 23,
+    21, 21, 22, 21, 23, 22, 23, 23, 20, 22, 22, 22, 23, 22, 22, 23,
+    26, 26, 20, 19, 22, 23, 22, 25, 26, 26, 26, 27, 27, 26, 24, 25,
+    19, 21, 26, 27, 27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27,
+    20, 24, 20, 21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23,
+    26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
+];
+const SHORTEST: u8 = 5;
+const LONGEST: u8 = 30;
+
+/// The codes of one length.
+#[derive(Clone, Copy)]
+struct Row {
+    /// The code behind the last of them.
+    end: u64,
+    /// How many codes are this long or shorter.
+    through: usize,
+}
+
+/// The rows by their length, and the bytes in the order of their codes.
+static CODE: ([Row; LONGEST as usize + 1], [u8; 256]) = {
+    let (mut rows, mut bytes) = ([Row { end: 0, through: 0 }; LONGEST as usize + 1], [0; 256]);
+    let (mut length, mut end, mut through) = (SHORTEST, 0, 0);
+    while length <= LONGEST {
+        end *= 2;
+        let mut byte = 0_u8;
+        loop {
+            if LENGTHS[byte as usize] == length {
+                bytes[through] = byte;
+                (end, through) = (end + 1, through + 1);
+            }
+            if byte == u8::MAX {
+                break;
+            }
+            byte += 1;
+        }
+        rows[length as usize] = Row { end, through };
+        length += 1;
+    }
+    (rows, bytes)
+};
+
+/// Adds the text. None if the code holds the symbol EOS, or if its padding is not at most seven ones.
+pub(super) fn decode(coded: &[u8], text: &mut Vec<u8>) -> Option<()> {
+    let (rows, bytes) = &CODE;
+    // The bits that are not read yet stand at the top.
+    let (mut bits, mut count, mut coded) = (0_u64, 0_u8, coded.iter());
+    loop {
+        while count <= 56
+            && let Some(byte) = coded.next()
+        {
+            bits |= u64::from(*byte) << (56 - count);
+            count += 8;
+        }
+        let first = |length: u8| bits >> (64 - length);
+        let is_code = |length: &u8| first(*length) < rows[usize::from(*length)].end;
+        let Some(length) = (SHORTEST..=LONGEST.min(count)).find(is_code) else {
+            return (count < 8 && bits.leading_ones() == u32::from(count)).then_some(());
+        };
+        let row = rows[usize::from(length)];
+        text.push(bytes[row.through - usize::try_from(row.end - first(length)).ok()?]);
+        (bits, count) = (bits << length, count - length);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CODE, LONGEST};
+
+    fn decode(coded: &[u8]) -> Option<Vec<u8>> {
+        let mut text = Vec::new();
+        super::decode(coded, &mut text).map(|()| text)
+    }
+
+    #[test]
+    fn only_eos_is_missing_from_a_complete_code() {
+        let last = CODE.0[usize::from(LONGEST)];
+        assert_eq!((last.end, last.through), ((1 << LONGEST) - 1, 256));
+    }
+
+    #[test]
+    fn padding_is_at_most_seven_ones() {
+        assert_eq!(decode(b""), Some(Vec::new()));
+        assert_eq!(decode(b"\x1f"), Some(b"a".to_vec()));
+        for wrong in [
+            &b"\x18"[..],
+            b"\x1e",
+            b"\x1f\xff",
+            b"\xff",
+            b"\xff\xff\xff\xfc\x7f",
+        ] {
+            assert_eq!(decode(wrong), None, "{wrong:x?}");
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The fields that a client may name by a number.
+
+use std::collections::VecDeque;
+
+/// The room of a dynamic table unless its decoder offers more, which this one does not.
+pub(crate) const TABLE_BYTES: usize = 4_096;
+
+/// RFC 7541, appendix A.
+const STATIC: [(&str, &str); 61] = [
+    (":authority", ""),
+    (":method", "GET"),
+    (":method", "POST"),
+    (":path", "/"),
+    (":path", "/index.html"),
+    (":scheme", "http"),
+    (":scheme", "https"),
+    (":status", "200"),
+    (":status", "204"),
+    (":status", "206"),
+    (":status", "304"),
+    (":status", "400"),
+    (":status", "404"),
+    (":status", "500"),
+    ("accept-charset", ""),
+    ("accept-encoding", "gzip, deflate"),
+    ("accept-language", ""),
+    ("accept-ranges", ""),
+    ("accept", ""),
+    ("access-control-allow-origin", ""),
+    ("age", ""),
+    ("allow", ""),
+    ("authorization", ""),
+    ("cache-control", ""),
+    ("content-disposition", ""),
+    ("content-encoding", ""),
+    ("content-language", ""),
+    ("content-length", ""),
+    ("content-location", ""),
+    ("content-range", ""),
+    ("content-type", ""),
+    ("cookie", ""),
+    ("date", ""),
+    ("etag", ""),
+    ("expect", ""),
+    ("expires", ""),
+    ("from", ""),
+    ("host", ""),
+    ("if-match", ""),
+    ("if-modified-since", ""),
+    ("if-none-match", ""),
+    ("if-range", ""),
+    ("if-unmodified-since", ""),
+    ("last-modified", ""),
+    ("link", ""),
+    ("location", ""),
+    ("max-forwards", ""),
+    ("proxy-authenticate", ""),
+    ("proxy-authorization", ""),
+    ("range", ""),
+    ("referer", ""),
+    ("refresh", ""),
+    ("retry-after", ""),
+    ("server", ""),
+    ("set-cookie", ""),
+    ("strict-transport-security", ""),
+    ("transfer-encoding", ""),
+    ("user-agent", ""),
+    ("vary", ""),
+    ("via", ""),
+    ("www-authenticate", ""),
+];
+
+/// What a field counts, in a table and in a head (RFC 7541, 4.1).
+pub(crate) fn size(name: &[u8], value: &[u8]) -> usize {
+    name.len() + value.len() + 32
+}
+
+#[derive(Debug)]
+pub(super) struct Table {
+    /// The newest first.
+    dynamic: VecDeque<(Vec<u8>, Vec<u8>)>,
+    used: usize,
+    room: usize,
+}
+
+impl Default for Table {
+    fn default() -> Table {
+        Table {
+            dynamic: VecDeque::new(),
+            used: 0,
+            room: TABLE_BYTES,
+        }
+    }
+}
+
+impl Table {
+    /// A name and a value. Numbers begin at 1.
+    pub(super) fn get(&self, number: usize) -> Option<(&[u8], &[u8])> {
+        let place = number.checked_sub(1)?;
+        match STATIC.get(place) {
+            Some((name, value)) => Some((name.as_bytes(), value.as_bytes())),
+            None => {
+                let (name, value) = self.dynamic.get(place - STATIC.len())?;
+                Some((name, value))
+            }
+        }
+    }
+
+    /// A field that is larger than the table empties it.
+    pub(super) fn add(&mut self, name: Vec<u8>, value: Vec<u8>) {
+        self.used += size(&name, &value);
+        self.dynamic.push_front((name, value));
+        self.evict();
+    }
+
+    /// None if that is more than was offered.
+    pub(super) fn resize(&mut self, room: usize) -> Option<()> {
+        self.room = (room <= TABLE_BYTES).then_some(room)?;
+        self.evict();
+        Some(())
+    }
+
+    fn evict(&mut self) {
+        while self.used > self.room
+            && let Some((name, value)) = self.dynamic.pop_back()
+        {
+            self.used -= size(&name, &value);
+        }
+    }
+}

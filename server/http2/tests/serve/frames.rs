@@ -1,0 +1,253 @@
+//! Frames that well-behaved clients do not send, or send rarely.
+
+use crate::service::{Server, settle, soon};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const CONTINUATION: u8 = 9;
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [
+        &payload.len().to_be_bytes()[5..],
+        &[kind, flags],
+        &stream.to_be_bytes(),
+        payload,
+    ]
+    .concat()
+}
+
+/// With the authority that etcd's Go client 3.4 sends, which is none.
+fn fields(path: &str) -> Vec<u8> {
+    let start = [0x83, 0x86, 0x04, path.len().to_le_bytes()[0]];
+    [
+        &start,
+        path.as_bytes(),
+        b"\x41\x0ahttp://a:1\x5f\x10application/grpc",
+    ]
+    .concat()
+}
+
+fn call(stream: u32, path: &str) -> Vec<u8> {
+    frame(HEADERS, 4, stream, &fields(path))
+}
+
+async fn connect(socket_bytes: usize) -> (Server, DuplexStream) {
+    let (server, mut socket) = Server::start(socket_bytes);
+    socket
+        .write_all(&[PREFACE, &frame(SETTINGS, 0, 0, b"")].concat())
+        .await
+        .expect("a preface");
+    (server, socket)
+}
+
+/// The type, stream and payload of each frame until the server is silent.
+async fn answers(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
+    let mut bytes = Vec::new();
+    drop(tokio::time::timeout(Duration::from_secs(1), socket.read_to_end(&mut bytes)).await);
+    let (mut rest, mut frames) = (&bytes[..], Vec::new());
+    while let Some((&[high, middle, low, kind, _, stream @ ..], behind)) = rest.split_first_chunk::<9>() {
+        let payload;
+        (payload, rest) = behind.split_at(usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]));
+        frames.push((kind, u32::from_be_bytes(stream), payload.to_vec()));
+    }
+    frames
+}
+
+/// The payloads of one type.
+async fn answered(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
+    let frames = answers(socket).await.into_iter();
+    frames
+        .filter(|frame| frame.0 == kind)
+        .map(|frame| frame.2)
+        .collect()
+}
+
+/// A call with all the trimmings that the protocol allows.
+fn roundabout() -> Vec<u8> {
+    let fields = fields("/echo");
+    let (first, second) = fields.split_at(5);
+    [
+        frame(2, 0, 9, &[0; 5]),
+        frame(0xee, 0xff, 1, b"an extension"),
+        frame(HEADERS, 0x28, 1, &[&[2, 0, 0, 0, 0, 0], first, &[0, 0]].concat()),
+        frame(CONTINUATION, 0, 1, b""),
+        frame(CONTINUATION, 4, 1, second),
+        frame(DATA, 8, 1, b"\x03one\0\0\0"),
+        frame(PING, 0, 0, b"12345678"),
+        frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9]),
+        frame(DATA, 0, 1, b" two"),
+        frame(HEADERS, 5, 1, b"\x00\x01a\x01b"),
+    ]
+    .concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn padding_priority_and_trailers_are_read_wherever_the_bytes_are_cut() {
+    let bytes = [PREFACE, &roundabout()].concat();
+    for size in 1..=bytes.len() {
+        let (server, mut socket) = Server::start(1 << 16);
+        for piece in bytes.chunks(size) {
+            socket.write_all(piece).await.expect("a piece");
+            settle().await;
+        }
+        assert_eq!(
+            answered(&mut socket, DATA).await.concat(),
+            b"one two",
+            "in pieces of {size}"
+        );
+        assert_eq!(server.calls(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_rule_ends_the_connection_with_its_reason() {
+    let (protocol, flow_control, frame_size, compression, calm) = (1, 3, 6, 9, 11);
+    let filled = |stream| {
+        [
+            call(stream, "/deaf"),
+            frame(DATA, 0, stream, &[0; 16_384]).repeat(30),
+        ]
+        .concat()
+    };
+    let open_head = frame(HEADERS, 0, 1, b"");
+    let cases = [
+        (frame(DATA, 0, 0, b""), protocol),
+        (frame(DATA, 0, 1, b""), protocol),
+        (call(2, "/echo"), protocol),
+        (frame(5, 4, 1, &[0; 4]), protocol),
+        (frame(CONTINUATION, 4, 1, b""), protocol),
+        ([open_head.clone(), call(3, "/echo")].concat(), protocol),
+        (frame(HEADERS, 12, 1, b"\x05abc"), protocol),
+        (frame(WINDOW_UPDATE, 0, 0, &[0; 4]), protocol),
+        (frame(SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1]), protocol),
+        (frame(SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0]), flow_control),
+        (
+            frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]),
+            flow_control,
+        ),
+        ([filled(1), filled(3), filled(5)].concat(), flow_control),
+        (frame(SETTINGS, 0, 0, &[0; 5]), frame_size),
+        (frame(PING, 0, 0, b"short"), frame_size),
+        (frame(0xee, 0, 0, &[0; 16_385]), frame_size),
+        (frame(HEADERS, 4, 1, b"\xff"), compression),
+        (
+            [open_head, frame(CONTINUATION, 0, 1, b"").repeat(20_000)].concat(),
+            calm,
+        ),
+    ];
+    for (number, (bytes, reason)) in cases.into_iter().enumerate() {
+        let (server, mut socket) = connect(4 << 20).await;
+        socket.write_all(&bytes).await.expect("room");
+        assert_eq!(answered(&mut socket, GOAWAY).await[0][7], reason, "case {number}");
+        assert!(soon(server.ended).await.expect("no panic").is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_rule_of_one_stream_ends_only_that() {
+    let deaf = |rest: Vec<u8>| [call(1, "/deaf"), rest].concat();
+    let with = |more: &[u8]| frame(HEADERS, 4, 1, &[&fields("/echo"), more].concat());
+    let cases = [
+        (frame(HEADERS, 4, 1, b"\x83\x86"), 1),
+        (with(b"\x84"), 1),
+        (with(b"\x00\x01A\x01b"), 1),
+        (with(b"\x00\x01a\x01\n"), 1),
+        (deaf(call(1, "/echo")), 1),
+        (deaf(frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff])), 3),
+        (deaf(frame(DATA, 0, 1, &[0; 16_384]).repeat(40)), 3),
+        (deaf(frame(DATA, 1, 1, b"").repeat(2)), 5),
+    ];
+    for (number, (bytes, reason)) in cases.into_iter().enumerate() {
+        let (server, mut socket) = connect(4 << 20).await;
+        socket.write_all(&bytes).await.expect("room");
+        assert_eq!(
+            answered(&mut socket, RST_STREAM).await,
+            [[0, 0, 0, reason]],
+            "case {number}"
+        );
+        let next = [call(3, "/echo"), frame(DATA, 1, 3, b"next")].concat();
+        socket.write_all(&next).await.expect("room");
+        assert_eq!(answered(&mut socket, DATA).await, [b"next"], "case {number}");
+        assert_eq!(server.calls(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_beyond_the_limit_are_refused_and_cancelled_ones_do_not_count() {
+    let (server, mut socket) = connect(4 << 20).await;
+    let streams = |first: u32, count| (first..).step_by(2).take(count);
+    let cancelled =
+        streams(1, 15_000).flat_map(|id| [call(id, "/deaf"), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])]);
+    let kept = streams(30_001, 10_002).map(|id| call(id, "/deaf"));
+    socket
+        .write_all(&cancelled.chain(kept).collect::<Vec<_>>().concat())
+        .await
+        .expect("room");
+    assert_eq!(answered(&mut socket, RST_STREAM).await, [[0, 0, 0, 7]; 2]);
+    assert_eq!(server.calls(), 10_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_does_not_read_is_not_read_either() {
+    let (_server, mut socket) = connect(1 << 16).await;
+    let pings = frame(PING, 0, 0, b"12345678").repeat(100_000);
+    let mut rest = &pings[..];
+    let sent = tokio::time::timeout(Duration::from_secs(1), socket.write_all_buf(&mut rest)).await;
+    let taken = pings.len() - rest.len();
+    assert!(sent.is_err() && taken < 512 << 10, "{taken} bytes were taken");
+    assert_eq!(answered(&mut socket, PING).await.len(), taken / 17);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_initial_window_counts_for_open_streams() {
+    let (_server, mut socket) = connect(1 << 20).await;
+    let initial = |bytes: u8| frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, bytes]);
+    let granted = |bytes: u8| frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, bytes]);
+    let steps = [
+        ([initial(0), call(1, "/endless")].concat(), 0),
+        (initial(100), 100),
+        ([initial(40), granted(50)].concat(), 0),
+        (granted(30), 20),
+    ];
+    for (bytes, expected) in steps {
+        socket.write_all(&bytes).await.expect("room");
+        assert_eq!(answered(&mut socket, DATA).await.concat().len(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_connections_end_without_a_panic() {
+    let sound = [
+        roundabout(),
+        call(3, "/endless"),
+        call(5, "/late"),
+        frame(RST_STREAM, 0, 3, &[0; 4]),
+    ]
+    .concat();
+    let rounds = if std::env::var_os("BERTH_TEST_FULL").is_some() {
+        200_000
+    } else {
+        3_000
+    };
+    let mut broken = 0;
+    for seed in 0..rounds {
+        let (mut random, mut bytes) = (fastrand::Rng::with_seed(seed), sound.clone());
+        for _ in 0..random.usize(1..4) {
+            bytes[random.usize(..sound.len())] = [0, 1, 0x7f, 0xff, random.u8(..)][random.usize(..5)];
+        }
+        let (server, mut socket) = connect(1 << 20).await;
+        socket.write_all(&bytes).await.expect("room");
+        socket.shutdown().await.expect("an end");
+        broken += u64::from(soon(server.ended).await.expect("no panic").is_err());
+    }
+    assert!(broken > rounds / 4 && broken < rounds, "{broken} of {rounds}");
+}

@@ -1,0 +1,69 @@
+//! Clients of gRPC that do not take their answers.
+
+use crate::client::{PATIENCE, Server, runtime};
+use berth_etcd3::kv::RangeRequest;
+use bytes::Bytes;
+use h2::client::{ResponseFuture, SendRequest};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// Asks so often for the key `k`. The task ends with the connection.
+async fn ask(server: &Server, calls: usize) -> (Vec<ResponseFuture>, JoinHandle<Result<(), h2::Error>>) {
+    let socket = tokio::net::TcpStream::connect(server.address()).await.unwrap();
+    let (mut client, connection): (SendRequest<Bytes>, _) = h2::client::handshake(socket).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let range = RangeRequest {
+        key: "k".into(),
+        ..RangeRequest::default()
+    };
+    let mut answers = Vec::new();
+    for _ in 0..calls {
+        let head = http::Request::post("http://test/etcdserverpb.KV/Range")
+            .header("content-type", "application/grpc");
+        client = client.ready().await.unwrap();
+        let (answer, mut request) = client.send_request(head.body(()).unwrap(), false).unwrap();
+        request.send_data(berth_grpc::framed(&range), true).unwrap();
+        answers.push(answer);
+    }
+    (answers, connection)
+}
+
+async fn length(answer: ResponseFuture) -> usize {
+    let (mut body, mut bytes) = (answer.await.unwrap().into_body(), 0);
+    while let Some(data) = body.data().await {
+        let count = data.unwrap().len();
+        body.flow_control().release_capacity(count).unwrap();
+        bytes += count;
+    }
+    bytes
+}
+
+#[test]
+fn the_connection_that_has_stood_still_longest_makes_room() {
+    let server = Server::start();
+    let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(350_000));
+    assert_eq!(server.ask("POST", "/v3/kv/put", &put).status, 200);
+    runtime().block_on(async {
+        // Each has more than half of what may wait.
+        let (_unread, first) = ask(&server, 70).await;
+        let begun = tokio::time::Instant::now();
+        while server
+            .ask("GET", "/metrics", "")
+            .body
+            .contains("http_waiting_bytes 0\n")
+        {
+            assert!(begun.elapsed() < PATIENCE, "the answers do not count");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(!first.is_finished(), "it is cut only to make room");
+        let (answers, _second) = ask(&server, 70).await;
+        drop(
+            tokio::time::timeout(PATIENCE, first)
+                .await
+                .expect("the end of the first connection"),
+        );
+        let lengths = futures_util::future::join_all(answers.into_iter().map(length));
+        let lengths = tokio::time::timeout(PATIENCE, lengths).await.unwrap();
+        assert!(lengths.iter().all(|length| *length > 1_050_000), "{lengths:?}");
+    });
+}
