@@ -14,6 +14,9 @@ use crate::exit::{FAILED, Failure, Outcome, keys};
 use crate::keys::kv::Session;
 use crate::terminal::print;
 
+/// What is written between two syncs. One long sync at the end would hold up the log of a member on the same disk.
+const SYNC_BYTES: u64 = 4 << 20;
+
 /// Takes a backup of a live member.
 pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) -> Outcome {
     let file = &args.file;
@@ -39,11 +42,15 @@ pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) 
 /// Writes what comes in, and checks it on the way.
 async fn take(mut stream: BackupStream, draft: &TemporaryFile) -> anyhow::Result<(BackupHead, u64)> {
     let mut check = BackupCheck::default();
-    let mut bytes = 0;
+    let (mut bytes, mut synced) = (0, 0);
     while let Some(piece) = stream.next().await? {
         check.push(&piece)?;
         (&draft.file).write_all(&piece)?;
         bytes += piece.len() as u64;
+        if bytes - synced >= SYNC_BYTES {
+            draft.file.sync_data()?;
+            synced = bytes;
+        }
     }
     Ok((check.finish()?, bytes))
 }

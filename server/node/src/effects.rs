@@ -2,6 +2,7 @@
 
 use crate::clock::TimeObserver;
 use crate::disk::{Disk, DiskError};
+use crate::freeing::{MANY_KEYS, free_slowly};
 use crate::hub::Hub;
 use crate::membership::Verdict;
 use crate::metrics::Metrics;
@@ -11,7 +12,7 @@ use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
     SnapshotMark, Status,
 };
-use berth_store::{Keyspace, Store};
+use berth_store::{Keyspace, Store, View};
 use berth_wire::failure::chain;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,12 +21,6 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// Freeing more nodes than this would hold up requests for milliseconds.
-const MANY_NODES: usize = 10_000;
-
-/// In this time the requests that read a state have let go of it.
-const LAST_READERS: Duration = Duration::from_millis(500);
 
 /// What readers can tell two states apart by. What is proposed but not applied does not count.
 #[derive(PartialEq)]
@@ -132,17 +127,13 @@ impl Effects {
         }
         self.times.observe(replica.store().cluster_ms(), now);
         self.published = position;
-        let view = replica.view();
-        let nodes = view.len();
         let before = self.shared.published.swap(Arc::new(Published {
-            view,
+            view: replica.view(),
             status,
             level: replica.level(),
             times: self.times.offsets,
         }));
-        if before.view.len() > nodes + MANY_NODES {
-            free_aside(before);
-        }
+        free_removed(&before.view, &self.shared);
     }
 
     /// Hands the watches of v3 what is published, with the changes that a compaction of the same batch took.
@@ -188,7 +179,7 @@ impl Effects {
                 Effect::Reply(reply) => self.answer_write(reply),
                 Effect::ReadReady { id } => self.answer_read(id, Ok(0)),
                 Effect::LeaseReady { id, left_ms } => self.answer_read(id, Ok(left_ms)),
-                Effect::Retired(keyspace) => drop(self.runtime.spawn_blocking(move || drop(keyspace))),
+                Effect::Retired(keyspace) => self.free_compacted(keyspace),
                 Effect::ReadFailed { id, error } => self.answer_read(id, Err(error)),
                 Effect::WatchOpened {
                     watch,
@@ -247,6 +238,14 @@ impl Effects {
     pub(crate) fn finish(mut self) {
         self.hub.end();
         self.join_snapshot();
+    }
+
+    fn free_compacted(&self, before: Arc<Keyspace>) {
+        if before.history_len() > self.fed.history_len() + MANY_KEYS {
+            free_slowly(move || Arc::unwrap_or_clone(before).into_pieces());
+        } else {
+            drop(self.runtime.spawn_blocking(move || drop(before)));
+        }
     }
 
     fn answer_write(&mut self, reply: Reply) {
@@ -339,6 +338,7 @@ impl Effects {
             if let Err(error) = &result {
                 tracing::error!(index, error = %chain(error), "snapshot not saved; the log is kept until one is");
             }
+            free_removed(&store.view(), &shared);
             let saved = result.is_ok();
             // A loop that has ended needs no report.
             drop(requests.send(Request::SnapshotDone { index, saved }));
@@ -364,14 +364,11 @@ impl Effects {
     }
 }
 
-/// Has a thread of its own be the last to hold a state, and so free the nodes that only this state has.
-fn free_aside(state: Arc<Published>) {
-    let free = move || {
-        std::thread::sleep(LAST_READERS);
-        drop(state);
-    };
-    if let Err(error) = std::thread::Builder::new().name("free".to_owned()).spawn(free) {
-        tracing::debug!(%error, "no thread frees the removed keys");
+/// Frees what a state has beyond the published one, if that is much.
+fn free_removed(before: &View, shared: &Shared) {
+    if before.len() > shared.published.load().view.len() + MANY_KEYS {
+        let before = before.clone();
+        free_slowly(move || before.into_pieces());
     }
 }
 

@@ -16,6 +16,7 @@ mod effects;
 mod error;
 mod event_loop;
 mod forwarded_writes;
+mod freeing;
 mod handle;
 mod holder;
 mod http;

@@ -129,6 +129,11 @@ impl Pages {
         }
     }
 
+    pub(crate) fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+        let pages: Vec<Page> = self.pages.values().cloned().collect();
+        pages.into_iter()
+    }
+
     /// The nodes from a key on, in the order of bytes.
     pub(crate) fn range<'a>(
         &'a self,

@@ -66,6 +66,11 @@ impl NodeView {
 }
 
 impl View {
+    /// Its nodes in small pieces, so that the caller can free them bit by bit.
+    pub fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+        self.tree.into_pieces()
+    }
+
     pub(crate) fn new(
         tree: Tree,
         leases: Leases,

@@ -141,6 +141,10 @@ impl Tree {
             .take_while(move |(key, _)| *key.as_bytes() < *to)
     }
 
+    pub(crate) fn into_pieces(self) -> impl Iterator<Item = impl Sized> {
+        self.nodes.into_pieces()
+    }
+
     /// The nodes after a key, in the order of bytes.
     pub(crate) fn after<'a>(
         &'a self,

@@ -1,5 +1,6 @@
 //! Three members with a million keys: how fast the keys are imported, and how long the largest requests delay other clients.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::net::SocketAddr;
@@ -107,13 +108,11 @@ fn command(berth: &Berth, address: SocketAddr, words: &[&str]) -> anyhow::Result
 
 fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
     let send = |method: &str, target: &str, body: &str| ask(leader, (method, target, body)).map(drop);
-    let (backup, value) = (
-        scratch.join("backup"),
-        format!("value={}", "x".repeat(LARGEST_VALUE)),
-    );
+    let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGEST_VALUE)));
+    // They stay until the end: removing one would keep the disk busy too.
     let take_backup = || {
-        command(berth, leader, &["backup", &backup.to_string_lossy()])?;
-        Ok(std::fs::remove_file(&backup)?)
+        let file = scratch.join(&format!("backup-{}", backups.replace(backups.get() + 1)));
+        command(berth, leader, &["backup", &file.to_string_lossy()])
     };
     let put_large = || send("PUT", "/v2/keys/large", &value);
     let requests: [(&str, bool, u32, Request<'_>); 7] = [

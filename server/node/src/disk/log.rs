@@ -13,6 +13,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// Zeros of the next segment between two syncs: a sync of the log waits for one that has begun.
+const SYNC_BYTES: u64 = 2 << 20;
+
 #[derive(Debug)]
 pub(super) struct Log {
     journal: Journal<System>,
@@ -32,7 +35,15 @@ impl Log {
             replay,
             spares,
             next,
-        } = wal::open(System { figures }, dir, options.segment_bytes, fresh)?;
+        } = wal::open(
+            System {
+                figures,
+                is_aside: false,
+            },
+            dir,
+            options.segment_bytes,
+            fresh,
+        )?;
         let preparer = SegmentPreparer::start(dir, options, spares, next)?;
         Ok((Log { journal, preparer }, replay))
     }
@@ -78,6 +89,18 @@ impl Log {
 #[derive(Debug, Default)]
 pub(super) struct System {
     figures: Arc<DiskFigures>,
+    /// The log is written meanwhile.
+    is_aside: bool,
+}
+
+impl System {
+    /// For work beside the log.
+    pub(super) fn aside() -> System {
+        System {
+            is_aside: true,
+            ..System::default()
+        }
+    }
 }
 
 impl Files for System {
@@ -113,7 +136,13 @@ impl Files for System {
     }
 
     fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
-        files::write_zeros(file, path, from, to)
+        let mut at = from;
+        while self.is_aside && to.saturating_sub(at) > SYNC_BYTES {
+            files::write_zeros(file, path, at, at + SYNC_BYTES)?;
+            file.sync_data().map_err(failed(path, "sync"))?;
+            at += SYNC_BYTES;
+        }
+        files::write_zeros(file, path, at, to)
     }
 
     fn sync_data(&self, file: &File, path: &Path) -> Result<(), DiskError> {

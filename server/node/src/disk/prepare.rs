@@ -212,7 +212,7 @@ impl Shared {
                 path: wal::path(&self.dir, number),
             });
         }
-        wal::make(&System::default(), &self.dir, number, self.options.segment_bytes)
+        wal::make(&System::aside(), &self.dir, number, self.options.segment_bytes)
     }
 
     fn watch_reserve(&self) -> Result<(), DiskError> {
