@@ -240,9 +240,10 @@ impl Socket {
     }
 }
 
-/// Groups of messages about links and their IPv4 addresses.
+/// Groups of messages about links, their IPv4 addresses, and routes of IPv4.
 const LINKS: u32 = 1;
 const ADDRESSES: u32 = 0x10;
+const ROUTES: u32 = 0x40;
 
 /// Hears of changes of the host's interfaces, whoever makes them.
 #[derive(Debug)]
@@ -251,21 +252,38 @@ pub struct Changes(Socket);
 impl Changes {
     /// From now on.
     pub fn hear() -> io::Result<Self> {
+        Self::of_groups(LINKS | ADDRESSES)
+    }
+
+    /// Of changes of routes too.
+    pub fn hear_with_routes() -> io::Result<Self> {
+        Self::of_groups(LINKS | ADDRESSES | ROUTES)
+    }
+
+    fn of_groups(groups: u32) -> io::Result<Self> {
         let socket = Socket::open(Family::Route)?;
-        bind(&socket.fd, &SocketAddrNetlink::new(0, LINKS | ADDRESSES))?;
+        bind(&socket.fd, &SocketAddrNetlink::new(0, groups))?;
         Ok(Self(socket))
     }
 
     /// Whether there were any since the last call.
     pub fn any(&mut self) -> bool {
+        self.take().is_none_or(|changes| !changes.is_empty())
+    }
+
+    /// Those since the last call; none if there were more than the kernel keeps.
+    pub fn take(&mut self) -> Option<Vec<Reply>> {
         let Socket { fd, buffer, .. } = &mut self.0;
-        let mut any = false;
+        let (mut changes, mut are_all) = (Vec::new(), true);
         loop {
             match recv(&*fd, &mut buffer[..], RecvFlags::DONTWAIT) {
-                // There were more than the kernel keeps.
-                Ok(_) | Err(Errno::NOBUFS) => any = true,
+                Ok((length, _)) => changes.extend(messages(&buffer[..length]).map(|message| Reply {
+                    kind: message.kind,
+                    payload: message.payload.to_vec(),
+                })),
+                Err(Errno::NOBUFS) => are_all = false,
                 Err(Errno::INTR) => {}
-                Err(_) => return any,
+                Err(_) => return are_all.then_some(changes),
             }
         }
     }

@@ -32,6 +32,7 @@ use route::Link;
 use setting::Settings;
 pub(crate) use setting::{get as get_setting, set as set_setting};
 pub(crate) use socket::{Changes, Family, Socket};
+pub(crate) use subnets::HostSubnets;
 pub use subnets::{Taken, subnet_of_bridge, taken_subnets};
 pub(crate) use wiring::{Port, Wiring};
 
@@ -138,6 +139,14 @@ pub(crate) fn check_name(kind: &'static str, name: &str, limit: usize) -> Result
 /// When the name belongs to something else, the bridge has another address, another interface has addresses of the
 /// subnet, or the kernel refuses; a bridge that was made is gone again then.
 pub fn ensure_bridge(bridge: &BridgeConfig) -> Result<bool, NetworkError> {
+    ensure_bridge_among(bridge, &mut HostSubnets::default())
+}
+
+/// The same with what is known of the host already.
+pub(crate) fn ensure_bridge_among(
+    bridge: &BridgeConfig,
+    subnets: &mut HostSubnets,
+) -> Result<bool, NetworkError> {
     bridge.check()?;
     let name = &bridge.name;
     let failed = || NetworkError::kernel(format!("making the bridge {name:?}"));
@@ -149,7 +158,7 @@ pub fn ensure_bridge(bridge: &BridgeConfig) -> Result<bool, NetworkError> {
             wanted: "bridge",
         });
     }
-    check_addresses(&mut socket, bridge, found.as_ref())?;
+    check_addresses(&mut socket, subnets, bridge, found.as_ref())?;
     if found.is_none() {
         route::add_bridge(&mut socket, name, bridge_mac(bridge.address)).map_err(failed())?;
     }
@@ -234,11 +243,12 @@ fn bridge_mac(address: Ipv4Addr) -> [u8; 6] {
 
 fn check_addresses(
     socket: &mut Socket,
+    subnets: &mut HostSubnets,
     bridge: &BridgeConfig,
     found: Option<&Link>,
 ) -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("listing the addresses of the host");
-    for other in route::addresses(socket).map_err(failed())? {
+    for other in subnets.addresses().map_err(failed())? {
         let taken = || format!("{}/{}", other.address, other.prefix_len);
         let shorter = bridge.prefix_len.min(other.prefix_len);
         if found.is_some_and(|link| link.index == other.index) {

@@ -1,37 +1,30 @@
-//! The engine's nftables table: address translation and the rules that keep it safe. Containers only add elements.
+//! The engine's nftables table: address translation and the rules that keep it safe. Containers, and as a rule networks, only add
+//! elements.
 
 mod expression;
 mod forwarding;
 mod names;
 mod published;
-mod six;
+mod rules;
+mod sets;
 mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use expression::Expression::{
-    Accept, CameFrom, Drop, Established, From, GoesTo, Ipv4, Masquerade, To, ToHost, TranslateByAddress,
-    TranslateByPort, Translated,
-};
-use expression::{Expression, Test};
 pub(crate) use forwarding::Guards;
 pub(crate) use names::{lead_names, lead_services};
 pub use published::Published;
-use published::{ANYWHERE, MAPS, SOMEWHERE};
+use published::{ANYWHERE, ANYWHERE6, MAPS, SOMEWHERE, SOMEWHERE6};
 use transaction::{Hook, Owner, Transaction, elements, open, owner};
 
 use crate::netlink::{
-    BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, forget_datagrams, mask,
+    BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, forget_datagrams,
 };
 
 /// Names of tables may be longer; this is enough to tell engines apart.
 const TABLE_NAME_LIMIT: usize = 64;
-
-const LOOPBACK: &str = "lo";
-const LOOPBACK_NETWORK: [u8; 4] = [127, 0, 0, 0];
-const LOOPBACK_PREFIX: u8 = 8;
 
 const RAW: Hook = hook("filter", 0, -300);
 const INCOMING: Hook = hook("nat", 0, -100);
@@ -80,10 +73,6 @@ impl NetworkConfig {
             ipv6: None,
         }
     }
-
-    fn subnet(&self) -> ([u8; 4], u32) {
-        (self.bridge.network().octets(), mask(self.bridge.prefix_len))
-    }
 }
 
 /// The same for several networks: those that are not among them are served no more.
@@ -101,9 +90,15 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     transaction.table();
     transaction.map(&ANYWHERE);
     transaction.map(&SOMEWHERE);
-    let six = six::rules(networks);
-    six.maps().for_each(|map| transaction.map(map));
-    for (name, hook, rules) in chains(networks, &six) {
+    if rules::has_ipv6(networks) {
+        transaction.map(&ANYWHERE6);
+        transaction.map(&SOMEWHERE6);
+    }
+    for (set, keys) in sets::elements(networks) {
+        transaction.empty_set(set);
+        transaction.add_keys(set, keys);
+    }
+    for (name, hook, rules) in rules::chains(networks) {
         transaction.chain(name, hook, &rules);
     }
     transaction
@@ -112,189 +107,63 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
             "making the nftables table {table:?}"
         )))?;
     forwarding::switch_on(&mut socket, &forwarding::IPV4)?;
-    if six.is_needed() {
+    if rules::has_ipv6(networks) {
         forwarding::switch_on(&mut socket, &forwarding::IPV6)?;
     }
     Ok(())
 }
 
-/// Adds the rules of one more network. Those of the others are not written again: with hundreds of them that would take longer
-/// than all else.
+/// Serves one more network, the last of these. Only a length of subnet that no other has needs new rules.
 ///
 /// # Errors
 /// When the kernel refuses.
-pub(crate) fn add_network(
-    table: &str,
-    before: &[NetworkConfig],
-    network: &NetworkConfig,
-) -> Result<(), NetworkError> {
-    let all = || [before, std::slice::from_ref(network)].concat();
-    let brings_ipv6 = network.ipv6.is_some() && before.iter().all(|other| other.ipv6.is_none());
-    let Some(own) = before.first().filter(|_| !brings_ipv6) else {
-        return ensure_networks(table, &all());
+pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+    let (before, new) = networks.split_at(networks.len().saturating_sub(1));
+    let is_known = |prefix| {
+        before
+            .chunks(1)
+            .rev()
+            .any(|one| sets::prefixes(one).contains(&prefix))
     };
-    check_interface(&network.bridge.name)?;
-    let one = std::slice::from_ref(network);
-    let six = six::rules(one);
-    let mut transaction = Transaction::new(table);
-    transaction.prepend("raw", &open_to(own, one));
-    transaction.append("raw", &[hidden(one), six.raw].concat());
-    transaction.append("leaving", &[leaving(one), six.leaving].concat());
-    if network.internal {
-        transaction.prepend("forward", &forward(one));
-    } else {
-        transaction.append("forward", &forward(one));
+    if !sets::prefixes(new).into_iter().all(is_known) {
+        return ensure_networks(table, networks);
     }
-    if let Err(error) = transaction.commit(&mut open()?) {
+    for network in new {
+        check_interface(&network.bridge.name)?;
+    }
+    let (mut socket, mut transaction) = (open()?, Transaction::new(table));
+    for (set, keys) in sets::elements(new) {
+        transaction.add_keys(set, keys);
+    }
+    if let Err(error) = transaction.commit(&mut socket) {
         tracing::debug!(%error, "the table is made anew");
-        return ensure_networks(table, &all());
+        return ensure_networks(table, networks);
     }
-    forwarding::switch_on(&mut open()?, &forwarding::IPV4)
+    forwarding::switch_on(&mut socket, &forwarding::IPV4)
 }
 
-type Chain = (&'static str, Hook, Vec<Vec<Expression>>);
-
-/// All chains of the table.
-fn chains(networks: &[NetworkConfig], six: &six::Rules) -> [Chain; 5] {
-    let with = |four: Vec<Vec<Expression>>, six: &[Vec<Expression>]| [four, six.to_vec()].concat();
-    [
-        ("raw", RAW, with(raw(networks), &six.raw)),
-        ("incoming", INCOMING, with(translation(), &six.translation)),
-        ("outgoing", OUTGOING, with(translation(), &six.translation)),
-        ("leaving", LEAVING, with(leaving(networks), &six.leaving)),
-        ("forward", FORWARD, forward(networks)),
-    ]
-}
-
-/// Whether the table has as many rules as these networks need: somebody may have emptied it, or all tables of the host. More
-/// rules are their owner's.
+/// Whether the table has the elements of these networks, and as many rules as they need: somebody may have emptied it, or all
+/// tables of the host. More rules are their owner's.
 pub(crate) fn is_whole(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
-    let chains = chains(networks, &six::rules(networks));
-    let wanted: usize = chains.iter().map(|(_, _, rules)| rules.len()).sum();
-    let found = transaction::count_rules(&mut open()?, table);
-    found
-        .map(|found| found >= wanted)
-        .map_err(NetworkError::kernel(format!(
-            "reading the rules of nftables table {table:?}"
-        )))
-}
-
-/// Packets that must not come in at all, before anything is translated.
-fn raw(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
-    let loopback = mask(LOOPBACK_PREFIX);
-    // The bridges route to 127.0.0.0/8; without this, neighbours would reach what listens there.
-    let mut rules = vec![vec![
-        Ipv4,
-        CameFrom(LOOPBACK.to_owned(), Test::IsNot),
-        To(LOOPBACK_NETWORK, loopback),
-        Drop,
-    ]];
-    if let Some((own, others)) = networks.split_first() {
-        rules.extend(open_to(own, others));
-    }
-    rules.extend(hidden(networks));
-    rules
-}
-
-/// What the host serves on the address of the engine's own network is for the others too.
-fn open_to(own: &NetworkConfig, others: &[NetworkConfig]) -> Vec<Vec<Expression>> {
-    let open = others.iter().filter(|network| !network.internal);
-    let rules = open.map(|network| {
-        vec![
-            Ipv4,
-            CameFrom(network.bridge.name.clone(), Test::Is),
-            To(own.bridge.address.octets(), u32::MAX),
-            Accept,
-        ]
-    });
-    rules.collect()
-}
-
-/// Containers are reached by their published ports only. Where they go out with their own addresses, answers come to those, and
-/// the chain of forwarded packets tells them from the rest.
-fn hidden(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
-    let hidden = networks
+    let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
+    let mut socket = open()?;
+    let wanted: usize = rules::chains(networks)
         .iter()
-        .filter(|network| network.masquerade || network.internal);
-    let rules = hidden.map(|network| {
-        let (address, mask) = network.subnet();
-        vec![
-            Ipv4,
-            CameFrom(network.bridge.name.clone(), Test::IsNot),
-            CameFrom(LOOPBACK.to_owned(), Test::IsNot),
-            To(address, mask),
-            Drop,
-        ]
-    });
-    rules.collect()
-}
-
-/// The port of one address goes before that of all addresses.
-fn translation() -> Vec<Vec<Expression>> {
-    vec![
-        vec![Ipv4, ToHost, TranslateByAddress(SOMEWHERE.name)],
-        vec![Ipv4, ToHost, TranslateByPort(ANYWHERE.name)],
-    ]
-}
-
-/// Sources that the other side could not answer get an address of the host.
-fn leaving(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
-    let loopback = mask(LOOPBACK_PREFIX);
-    let mut rules = Vec::new();
-    for network in networks {
-        let bridge = || network.bridge.name.clone();
-        let (address, mask) = network.subnet();
-        if network.masquerade && !network.internal {
-            rules.push(vec![
-                Ipv4,
-                From(address, mask),
-                GoesTo(bridge(), Test::IsNot),
-                Masquerade,
-            ]);
+        .map(|(_, _, rules)| rules.len())
+        .sum();
+    if transaction::count_rules(&mut socket, table).map_err(failed())? < wanted {
+        return Ok(false);
+    }
+    for (set, keys) in sets::elements(networks) {
+        let found = match elements(&mut socket, table, &set.name()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            found => found.map_err(failed())?,
+        };
+        if !keys.is_subset(&found.into_iter().map(|element| element.key).collect()) {
+            return Ok(false);
         }
-        rules.push(vec![
-            Ipv4,
-            From(LOOPBACK_NETWORK, loopback),
-            GoesTo(bridge(), Test::Is),
-            Masquerade,
-        ]);
-        // By address, not by interface: a bridged packet has the bridge on both sides only sometimes.
-        rules.push(vec![
-            Ipv4,
-            From(address, mask),
-            To(address, mask),
-            Translated,
-            Masquerade,
-        ]);
     }
-    rules
-}
-
-/// New connections go out of a bridge, or come in by a translation. What is internal comes first: no other network's
-/// rule lets it pass then.
-fn forward(networks: &[NetworkConfig]) -> Vec<Vec<Expression>> {
-    let mut rules = Vec::new();
-    for network in networks.iter().filter(|network| network.internal) {
-        let bridge = || network.bridge.name.clone();
-        rules.push(vec![
-            CameFrom(bridge(), Test::Is),
-            GoesTo(bridge(), Test::IsNot),
-            Drop,
-        ]);
-        rules.push(vec![
-            GoesTo(bridge(), Test::Is),
-            CameFrom(bridge(), Test::IsNot),
-            Drop,
-        ]);
-    }
-    for network in networks.iter().filter(|network| !network.internal) {
-        let bridge = || network.bridge.name.clone();
-        let to_bridge = || GoesTo(bridge(), Test::Is);
-        rules.push(vec![to_bridge(), Established, Accept]);
-        rules.push(vec![to_bridge(), Translated, Accept]);
-        rules.push(vec![to_bridge(), CameFrom(bridge(), Test::IsNot), Drop]);
-    }
-    rules
+    Ok(true)
 }
 
 /// Whether the host has a table in which `iptables` filters packets.
@@ -477,7 +346,7 @@ fn list(
 ) -> Result<Vec<Published>, NetworkError> {
     let mut found = Vec::new();
     for map in maps {
-        match elements(socket, table, map) {
+        match elements(socket, table, map.name) {
             Ok(elements) => found.extend(elements.iter().filter_map(Published::read)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {

@@ -28,29 +28,39 @@ impl Launcher {
     pub fn add_network(&self, network: &NetworkConfig) -> Result<(), ExecError> {
         let mut networks = lock(&self.networks);
         let name = &network.bridge.name;
-        let mut all = networks.clone();
-        all.retain(|other| other.bridge.name != *name);
-        let is_known = all.len() < networks.len();
         let new = self.bridges.make(network)?;
         let table = &self.config.table;
-        let ruled = if is_known {
-            nft::ensure_networks(table, &[&all[..], std::slice::from_ref(network)].concat())
+        let known = networks.iter().position(|other| other.bridge.name == *name);
+        let replaced = known.map(|place| (place, networks.remove(place)));
+        networks.push(network.clone());
+        let ruled = if replaced.is_some() {
+            nft::ensure_networks(table, &networks)
         } else {
-            nft::add_network(table, &all, network)
+            nft::add_network(table, &networks)
         };
-        all.push(network.clone());
         if let Err(error) = ruled {
+            networks.pop();
+            if let Some((place, before)) = replaced {
+                networks.insert(place, before);
+            }
             // One that was there may have running containers on it.
             if new {
                 drop(netlink::remove_bridge(&network.bridge, network.ipv6));
             }
             return Err(error.into());
         }
-        if let Err(error) = firewall::admit(&self.config.table, &all) {
+        if let Err(error) = firewall::admit(table, &networks) {
             tracing::warn!(%error, network = name, "the host's firewall may drop packets of the network");
         }
-        *networks = all;
         Ok(())
+    }
+
+    /// As [`netlink::taken_subnets`], without reading again what has not changed.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn taken_subnets(&self) -> Result<Vec<netlink::Taken>, ExecError> {
+        Ok(lock(&self.bridges.subnets).taken()?)
     }
 
     /// Removes the rules for a network, then its bridge; one that is not there is no error, and one that somebody else made

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use super::{Launcher, lock};
 use crate::error::ExecError;
 use crate::firewall;
-use crate::netlink::{self, Changes, NetworkError, Port, Wiring};
+use crate::netlink::{self, Changes, HostSubnets, NetworkError, Port, Wiring};
 use crate::nft::{self, Guards, NetworkConfig};
 use crate::places::Inside;
 
@@ -52,13 +52,15 @@ pub(super) struct Bridges {
     new: Mutex<BTreeSet<String>>,
     /// Those of somebody else: who deletes one makes it again, or does not want it.
     lent: Mutex<BTreeSet<String>>,
+    /// What a new one must not overlap with.
+    pub(super) subnets: Mutex<HostSubnets>,
 }
 
 impl Bridges {
     /// Makes the bridge of a network, if it is not there, and gives it its addresses. Says whether it was made.
     pub(super) fn make(&self, network: &NetworkConfig) -> Result<bool, NetworkError> {
         let name = &network.bridge.name;
-        let is_new = netlink::ensure_bridge(&network.bridge)?;
+        let is_new = netlink::ensure_bridge_among(&network.bridge, &mut lock(&self.subnets))?;
         let ipv6 = match network.ipv6 {
             Some((address, prefix_len)) => netlink::add_ipv6(name, address, prefix_len),
             None => Ok(()),

@@ -8,8 +8,8 @@ use super::message::{Message, attribute, text, word};
 use super::socket::{Reply, Socket};
 pub(super) use super::ways::RTM_NEWROUTE;
 
-const RTM_NEWLINK: u16 = 16;
-const RTM_DELLINK: u16 = 17;
+pub(super) const RTM_NEWLINK: u16 = 16;
+pub(super) const RTM_DELLINK: u16 = 17;
 const RTM_GETLINK: u16 = 18;
 const RTM_SETLINK: u16 = 19;
 pub(super) const RTM_NEWADDR: u16 = 20;
@@ -51,13 +51,13 @@ const NTF_MASTER: u8 = 4;
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_BROADCAST: u16 = 4;
-const RTA_OIF: u16 = 4;
+pub(super) const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const AF_BRIDGE: u8 = 7;
-const IFF_UP: u32 = 1;
+pub(super) const IFF_UP: u32 = 1;
 const IF_OPER_UP: u8 = 6;
 const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
@@ -332,7 +332,7 @@ pub(crate) fn addresses(socket: &mut Socket) -> io::Result<Vec<LinkAddress>> {
     Ok(answers.iter().filter_map(read_address).collect())
 }
 
-fn read_address(answer: &Reply) -> Option<LinkAddress> {
+pub(super) fn read_address(answer: &Reply) -> Option<LinkAddress> {
     if answer.kind != RTM_NEWADDR {
         return None;
     }

@@ -1,11 +1,12 @@
 //! The subnets that the host itself uses: a network of containers must not hide them.
 
+use std::io;
 use std::net::Ipv4Addr;
 
 use super::error::NetworkError;
 use super::message::{Message, attribute, word};
-use super::route::{self, RTM_NEWROUTE};
-use super::socket::{Family, Reply, Socket};
+use super::route::{self, IFF_UP, LinkAddress, RTA_OIF, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE};
+use super::socket::{Changes, Family, Reply, Socket};
 use super::ways::{RTA_DST, RTM_GETROUTE};
 use super::{bridge_mac, masked};
 
@@ -27,24 +28,97 @@ pub struct Taken {
 /// # Errors
 /// When the kernel refuses.
 pub fn taken_subnets() -> Result<Vec<Taken>, NetworkError> {
-    let failed = || NetworkError::kernel("listing the routes of the host");
-    let mut socket = Socket::open(Family::Route).map_err(failed())?;
-    let addresses = route::addresses(&mut socket).map_err(failed())?;
-    let mut taken: Vec<Taken> = addresses
-        .iter()
-        .map(|found| Taken {
+    HostSubnets::default().taken()
+}
+
+/// The host's addresses and routes. What is added comes by the kernel's notifications; after a removal all is read again, since the
+/// kernel does not tell of the routes that go with an address or an interface.
+#[derive(Debug, Default)]
+pub(crate) struct HostSubnets(Option<Known>);
+
+#[derive(Debug)]
+struct Known {
+    changes: Changes,
+    addresses: Vec<LinkAddress>,
+    routes: Vec<Route>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Route {
+    to: Taken,
+    /// Its interface, if it has exactly one.
+    link: Option<u32>,
+}
+
+impl HostSubnets {
+    pub(super) fn addresses(&mut self) -> io::Result<&[LinkAddress]> {
+        Ok(&self.now()?.addresses)
+    }
+
+    /// See [`taken_subnets`].
+    pub(crate) fn taken(&mut self) -> Result<Vec<Taken>, NetworkError> {
+        let known = self
+            .now()
+            .map_err(NetworkError::kernel("listing the routes of the host"))?;
+        let addresses = known.addresses.iter().map(|found| Taken {
             address: found.address,
             prefix_len: found.prefix_len,
+        });
+        let all = addresses.chain(known.routes.iter().map(|route| route.to));
+        Ok(all.filter(|subnet| subnet.prefix_len > 0).collect())
+    }
+
+    fn now(&mut self) -> io::Result<&Known> {
+        let known = self.0.take().and_then(Known::follow);
+        Ok(self.0.insert(known.map_or_else(Known::read, Ok)?))
+    }
+}
+
+impl Known {
+    fn read() -> io::Result<Self> {
+        // First, so that no change falls between.
+        let changes = Changes::hear_with_routes()?;
+        let mut socket = Socket::open(Family::Route)?;
+        let mut fixed = [0; 12];
+        fixed[0] = AF_INET;
+        let routes = socket.dump(|| Message::new(RTM_GETROUTE, 0).fixed(&fixed))?;
+        Ok(Self {
+            changes,
+            addresses: route::addresses(&mut socket)?,
+            routes: routes.iter().filter_map(read_route).collect(),
         })
-        .collect();
-    let mut fixed = [0; 12];
-    fixed[0] = AF_INET;
-    let routes = socket
-        .dump(|| Message::new(RTM_GETROUTE, 0).fixed(&fixed))
-        .map_err(failed())?;
-    taken.extend(routes.iter().filter_map(read_route));
-    taken.retain(|subnet| subnet.prefix_len > 0);
-    Ok(taken)
+    }
+
+    /// Takes in what was added since; none if something may have gone.
+    fn follow(mut self) -> Option<Self> {
+        for change in self.changes.take()? {
+            if let Some(address) = route::read_address(&change) {
+                add(&mut self.addresses, address);
+            } else if let Some(route) = read_route(&change) {
+                add(&mut self.routes, route);
+            } else if matches!(change.kind, RTM_NEWLINK | RTM_DELLINK) {
+                let (link, flags) = (word(&change.payload, 4)?, word(&change.payload, 8)?);
+                let is_down = change.kind == RTM_DELLINK || flags & IFF_UP == 0;
+                if is_down
+                    && self
+                        .routes
+                        .iter()
+                        .any(|route| route.link.is_none_or(|its| its == link))
+                {
+                    return None;
+                }
+            } else if change.kind != RTM_NEWROUTE {
+                return None;
+            }
+        }
+        Some(self)
+    }
+}
+
+fn add<T: PartialEq>(all: &mut Vec<T>, one: T) {
+    if !all.contains(&one) {
+        all.push(one);
+    }
 }
 
 /// The subnet of a bridge that an engine has made; none without such a bridge, or for one of somebody else's.
@@ -67,7 +141,7 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<Taken>, NetworkError> {
     }))
 }
 
-fn read_route(answer: &Reply) -> Option<Taken> {
+fn read_route(answer: &Reply) -> Option<Route> {
     if answer.kind != RTM_NEWROUTE {
         return None;
     }
@@ -77,8 +151,11 @@ fn read_route(answer: &Reply) -> Option<Taken> {
         return None;
     }
     let octets: [u8; 4] = attribute(parts, RTA_DST)?.try_into().ok()?;
-    Some(Taken {
-        address: Ipv4Addr::from(octets),
-        prefix_len: *answer.payload.get(1)?,
+    Some(Route {
+        to: Taken {
+            address: Ipv4Addr::from(octets),
+            prefix_len: *answer.payload.get(1)?,
+        },
+        link: attribute(parts, RTA_OIF).and_then(|link| word(link, 0)),
     })
 }

@@ -3,6 +3,7 @@
 
 mod firewall;
 mod furnished;
+mod sets;
 mod six;
 mod ways;
 
@@ -417,29 +418,11 @@ fn the_host_is_reached_from_every_network_that_may_leave() {
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
         // The same when they come one after the other.
         nft::remove_table(TABLE).unwrap();
-        for count in 0..networks.len() {
-            nft::add_network(TABLE, &networks[..count], &networks[count]).unwrap();
+        for count in 1..=networks.len() {
+            nft::add_network(TABLE, &networks[..count]).unwrap();
         }
         assert!(nft::is_whole(TABLE, &networks).unwrap());
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
-    });
-}
-
-#[test]
-fn a_table_has_room_for_a_thousand_networks() {
-    on_a_host(|| {
-        let network = |number: u32| {
-            nft::NetworkConfig::new(BridgeConfig {
-                name: format!("br-{number}"),
-                address: Ipv4Addr::from(0x0a00_0001 + (number << 8)),
-                prefix_len: 24,
-                mtu: None,
-            })
-        };
-        let networks: Vec<_> = (0..1000).map(network).collect();
-        nft::ensure_networks(TABLE, &networks).unwrap();
-        nft::add_network(TABLE, &networks, &network(1000)).unwrap();
-        assert!(nft::is_whole(TABLE, &networks).unwrap());
     });
 }
 

@@ -1,13 +1,15 @@
 //! The parts of a rule as the kernel's virtual machine takes them: load into a register, compare, act.
 
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
-use crate::netlink::Message;
+use super::sets::Set;
+use crate::netlink::{Message, mask};
 
 /// Register 1, 16 bytes; the verdict has register 0.
 const REGISTER: u32 = 1;
 
-/// The words of 32 bits behind the first one of register 1.
+/// The words of 32 bits of register 1.
+const FIRST_WORD: u32 = 8;
 const SECOND_WORD: u32 = 9;
 const THIRD_WORD: u32 = 10;
 
@@ -24,6 +26,9 @@ const VERDICT_CODE: u16 = 1;
 
 /// Names of interfaces and of their kinds are compared over all of their bytes.
 const NAME_BYTES: usize = 16;
+
+/// No interface has this kind, and a rule that asks for a device's kind does not match. `nft` could not load an empty word again.
+const NO_KIND: &str = "none";
 
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
@@ -66,8 +71,10 @@ pub(super) enum Expression {
     Ipv6,
     /// It came in by this interface, or did not.
     CameFrom(String, Test),
-    /// It goes out by this interface, or does not.
-    GoesTo(String, Test),
+    /// These fields together are a key of this set.
+    In(Vec<Field>, Set),
+    /// They are not.
+    NotIn(Vec<Field>, Set),
     /// It came in by a virtual interface: a bridge, a tunnel. A device has no kind.
     CameFromVirtual,
     /// It goes out by a virtual interface.
@@ -76,9 +83,7 @@ pub(super) enum Expression {
     From([u8; 4], u32),
     /// Its destination is in this network.
     To([u8; 4], u32),
-    /// Its source is in this IPv6 network, whose length is in bits.
-    From6(Ipv6Addr, u8),
-    /// Its destination is in this IPv6 network, or is not.
+    /// Its destination is in this IPv6 network, whose length is in bits, or is not.
     To6(Ipv6Addr, u8, Test),
     /// Its destination is an address of the host.
     ToHost,
@@ -100,6 +105,85 @@ pub(super) enum Expression {
     Accept,
     /// Ends it.
     Drop,
+}
+
+/// The family of a subnet, and its length in bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Prefix {
+    Four(u8),
+    Six(u8),
+}
+
+impl Prefix {
+    /// A whole address.
+    pub(super) const ADDRESS6: Self = Self::Six(128);
+
+    fn mask(self) -> Vec<u8> {
+        match self {
+            Self::Four(length) => mask(length).to_be_bytes().to_vec(),
+            Self::Six(length) => (!u128::MAX.unbounded_shr(length.into())).to_be_bytes().to_vec(),
+        }
+    }
+
+    /// The first address of the subnet that has this one, which is of the same family.
+    pub(super) fn cut(self, address: IpAddr) -> Vec<u8> {
+        let bytes = match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        };
+        bytes
+            .iter()
+            .zip(self.mask())
+            .map(|(byte, mask)| byte & mask)
+            .collect()
+    }
+}
+
+/// Something of a packet that a set is asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Field {
+    /// The interface by which it came in.
+    In,
+    /// The one by which it goes out.
+    Out,
+    /// Its source, cut to a length.
+    Source(Prefix),
+    /// Its destination, likewise.
+    Destination(Prefix),
+}
+
+impl Field {
+    /// The number that `nft` has for its type.
+    pub(super) fn kind(self) -> u32 {
+        match self {
+            Self::Source(Prefix::Four(_)) | Self::Destination(Prefix::Four(_)) => 7,
+            Self::Source(Prefix::Six(_)) | Self::Destination(Prefix::Six(_)) => 8,
+            Self::In | Self::Out => 41,
+        }
+    }
+
+    pub(super) fn bytes(self) -> u32 {
+        match self {
+            Self::Source(Prefix::Four(_)) | Self::Destination(Prefix::Four(_)) => 4,
+            Self::Source(Prefix::Six(_)) | Self::Destination(Prefix::Six(_)) | Self::In | Self::Out => 16,
+        }
+    }
+
+    fn load(self, list: Message, register: u32) -> Message {
+        let (offset, prefix) = match self {
+            Self::In => return meta(list, META_IIFNAME, register),
+            Self::Out => return meta(list, META_OIFNAME, register),
+            Self::Source(prefix @ Prefix::Four(_)) => (SOURCE_OFFSET, prefix),
+            Self::Source(prefix @ Prefix::Six(_)) => (SOURCE_OFFSET6, prefix),
+            Self::Destination(prefix @ Prefix::Four(_)) => (DESTINATION_OFFSET, prefix),
+            Self::Destination(prefix @ Prefix::Six(_)) => (DESTINATION_OFFSET6, prefix),
+        };
+        let list = payload(list, NETWORK_HEADER, offset, self.bytes(), register);
+        if prefix == Prefix::ADDRESS6 {
+            return list;
+        }
+        and(list, register, &prefix.mask())
+    }
 }
 
 /// Whether a test asks for the value or for any other.
@@ -127,14 +211,16 @@ impl Expression {
             Self::Ipv4 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV4]),
             Self::Ipv6 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV6]),
             Self::CameFrom(name, test) => named(list, META_IIFNAME, name, *test),
-            Self::GoesTo(name, test) => named(list, META_OIFNAME, name, *test),
-            Self::CameFromVirtual => named(list, META_IIFKIND, "", Test::IsNot),
-            Self::GoesToVirtual => named(list, META_OIFKIND, "", Test::IsNot),
+            Self::In(fields, set) => look_up(list, fields, *set, Test::Is),
+            Self::NotIn(fields, set) => look_up(list, fields, *set, Test::IsNot),
+            Self::CameFromVirtual => named(list, META_IIFKIND, NO_KIND, Test::IsNot),
+            Self::GoesToVirtual => named(list, META_OIFKIND, NO_KIND, Test::IsNot),
             Self::From(network, mask) => in_network(list, SOURCE_OFFSET, *network, *mask),
             Self::To(network, mask) => in_network(list, DESTINATION_OFFSET, *network, *mask),
-            Self::From6(network, length) => in_network6(list, SOURCE_OFFSET6, *network, *length, Test::Is),
             Self::To6(network, length, test) => {
-                in_network6(list, DESTINATION_OFFSET6, *network, *length, *test)
+                let prefix = Prefix::Six(*length);
+                let list = Field::Destination(prefix).load(list, REGISTER);
+                compare(list, test.operation(), &prefix.cut((*network).into()))
             }
             Self::ToHost => {
                 let list = expression(list, "fib", |fib| {
@@ -208,39 +294,47 @@ fn compare(list: Message, operation: u32, value: &[u8]) -> Message {
     })
 }
 
-fn and<const N: usize>(list: Message, length: u32, mask: [u8; N]) -> Message {
+fn and(list: Message, register: u32, mask: &[u8]) -> Message {
+    let length = u32::try_from(mask.len()).unwrap_or_default();
     expression(list, "bitwise", |bitwise| {
-        number(number(number(bitwise, 1, REGISTER), 2, REGISTER), 3, length)
-            .nested(4, |data| data.attribute(DATA_VALUE, &mask))
-            .nested(5, |data| data.attribute(DATA_VALUE, &[0; N]))
+        number(number(number(bitwise, 1, register), 2, register), 3, length)
+            .nested(4, |data| data.attribute(DATA_VALUE, mask))
+            .nested(5, |data| data.attribute(DATA_VALUE, &vec![0; mask.len()]))
     })
 }
 
-fn named(list: Message, key: u32, name: &str, test: Test) -> Message {
+/// The name of an interface as it stands in a register.
+pub(super) fn interface(name: &str) -> [u8; NAME_BYTES] {
     let mut value = [0; NAME_BYTES];
     let length = name.len().min(NAME_BYTES - 1);
     value[..length].copy_from_slice(&name.as_bytes()[..length]);
-    compare(meta(list, key, REGISTER), test.operation(), &value)
+    value
+}
+
+fn named(list: Message, key: u32, name: &str, test: Test) -> Message {
+    compare(meta(list, key, REGISTER), test.operation(), &interface(name))
 }
 
 fn in_network(list: Message, offset: u32, network: [u8; 4], mask: u32) -> Message {
     let list = payload(list, NETWORK_HEADER, offset, 4, REGISTER);
-    compare(and(list, 4, mask.to_be_bytes()), EQUAL, &network)
+    compare(and(list, REGISTER, &mask.to_be_bytes()), EQUAL, &network)
 }
 
-fn in_network6(list: Message, offset: u32, network: Ipv6Addr, length: u8, test: Test) -> Message {
-    let list = payload(list, NETWORK_HEADER, offset, IPV6_BYTES, REGISTER);
-    let mask = u128::MAX
-        .checked_shl(128 - u32::from(length.min(128)))
-        .unwrap_or(0);
-    let value = u128::from(network) & mask;
-    let list = and(list, IPV6_BYTES, mask.to_be_bytes());
-    compare(list, test.operation(), &value.to_be_bytes())
+fn look_up(mut list: Message, fields: &[Field], set: Set, test: Test) -> Message {
+    let mut register = FIRST_WORD;
+    for field in fields {
+        list = field.load(list, register);
+        register += field.bytes() / 4;
+    }
+    expression(list, "lookup", |lookup| {
+        let lookup = number(lookup.text(1, &set.name()), 2, REGISTER);
+        number(lookup, 5, u32::from(test == Test::IsNot))
+    })
 }
 
 fn tracked(list: Message, key: u32, bits: u32) -> Message {
     let list = expression(list, "ct", |ct| number(number(ct, 2, key), 1, REGISTER));
-    compare(and(list, 4, bits.to_ne_bytes()), NOT_EQUAL, &[0; 4])
+    compare(and(list, REGISTER, &bits.to_ne_bytes()), NOT_EQUAL, &[0; 4])
 }
 
 fn translate(list: Message, map: &str, family: u8) -> Message {

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use super::expression::Expression;
+use super::expression::{Expression, Field};
+use super::sets::Set;
 use crate::netlink::{Family, Message, NetworkError, Socket, attribute, text};
 
 const SUBSYSTEM: u16 = 10 << 8;
@@ -63,7 +64,7 @@ pub(super) struct Map {
     pub(super) data_bytes: u32,
 }
 
-/// A key of a map with its value.
+/// A key with its value, which is empty in a set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Element {
     pub(super) key: Vec<u8>,
@@ -127,6 +128,41 @@ impl Transaction {
         self.messages.push(message);
     }
 
+    /// Makes the set, or removes its elements.
+    pub(super) fn empty_set(&mut self, set: Set) {
+        /// Tells `nft` that the keys are in the host's order of bytes: type 0, length, number.
+        const HOST_ORDER: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
+        /// Above the ids of the maps.
+        const FIRST_ID: u32 = 100;
+        let (name, key) = (set.name(), set.key());
+        let numbers = [
+            (4, key.iter().fold(0, |kinds, field| kinds << 6 | field.kind())),
+            (5, key.iter().map(|field| field.bytes()).sum()),
+            (
+                10,
+                FIRST_ID + u32::try_from(self.messages.len()).unwrap_or_default(),
+            ),
+        ];
+        let mut message = self.message(NEW_SET, NLM_F_CREATE).text(2, &name);
+        for (kind, value) in numbers {
+            message = message.attribute(kind, &value.to_be_bytes());
+        }
+        if key == [Field::In] {
+            message = message.attribute(13, &HOST_ORDER.concat());
+        }
+        self.messages.push(message);
+        self.messages
+            .push(self.message(DELETE_ELEMENTS, 0).text(2, &name));
+    }
+
+    /// Adds keys to a set; one that is there is left alone.
+    pub(super) fn add_keys(&mut self, set: Set, keys: impl IntoIterator<Item = Vec<u8>>) {
+        let keys: Vec<Vec<u8>> = keys.into_iter().collect();
+        self.elements(NEW_ELEMENTS, NLM_F_CREATE, &set.name(), &keys, |one, key| {
+            one.nested(ELEMENT_KEY, |part| part.attribute(VALUE, key))
+        });
+    }
+
     /// Makes the chain, unless it is there, with exactly these rules.
     pub(super) fn chain(&mut self, name: &str, hook: Hook, rules: &[Vec<Expression>]) {
         let chain = self
@@ -141,22 +177,12 @@ impl Transaction {
             });
         self.messages.push(chain);
         self.messages.push(self.message(DELETE_RULE, 0).text(2, name));
-        self.append(name, rules);
+        rules.iter().for_each(|rule| self.rule(name, rule));
     }
 
-    /// Adds rules at the end of a chain.
-    pub(super) fn append(&mut self, chain: &str, rules: &[Vec<Expression>]) {
-        rules.iter().for_each(|rule| self.rule(chain, NLM_F_APPEND, rule));
-    }
-
-    /// Adds rules at the beginning of a chain, the last one first.
-    pub(super) fn prepend(&mut self, chain: &str, rules: &[Vec<Expression>]) {
-        rules.iter().for_each(|rule| self.rule(chain, 0, rule));
-    }
-
-    fn rule(&mut self, chain: &str, place: u16, rule: &[Expression]) {
+    fn rule(&mut self, chain: &str, rule: &[Expression]) {
         let message = self
-            .message(NEW_RULE, NLM_F_CREATE | place)
+            .message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND)
             .text(2, chain)
             .nested(4, |list| {
                 rule.iter().fold(list, |list, expression| expression.put(list))
@@ -166,7 +192,7 @@ impl Transaction {
 
     /// Adds elements; one that is there with the same value is left alone, with another it fails.
     pub(super) fn add(&mut self, map: &Map, elements: &[Element]) {
-        self.elements(NEW_ELEMENTS, NLM_F_CREATE, map, elements, |one, element| {
+        self.elements(NEW_ELEMENTS, NLM_F_CREATE, map.name, elements, |one, element| {
             one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
                 .nested(ELEMENT_DATA, |data| data.attribute(VALUE, &element.data))
         });
@@ -174,30 +200,27 @@ impl Transaction {
 
     /// Removes elements, which must be there.
     pub(super) fn remove(&mut self, map: &Map, elements: &[Element]) {
-        self.elements(DELETE_ELEMENTS, 0, map, elements, |one, element| {
+        self.elements(DELETE_ELEMENTS, 0, map.name, elements, |one, element| {
             one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
         });
     }
 
-    fn elements(
+    fn elements<E>(
         &mut self,
         kind: u16,
         flags: u16,
-        map: &Map,
-        elements: &[Element],
-        put: impl Fn(Message, &Element) -> Message,
+        set: &str,
+        elements: &[E],
+        put: impl Fn(Message, &E) -> Message,
     ) {
         /// A list has to fit into an attribute of 64 KiB; an element takes some 60 bytes.
         const LIST_LIMIT: usize = 256;
         for some in elements.chunks(LIST_LIMIT) {
-            let message = self
-                .message(kind, flags)
-                .text(2, map.name)
-                .nested(ELEMENTS, |list| {
-                    some.iter().fold(list, |list, element| {
-                        list.nested(ELEMENT, |one| put(one, element))
-                    })
-                });
+            let message = self.message(kind, flags).text(2, set).nested(ELEMENTS, |list| {
+                some.iter().fold(list, |list, element| {
+                    list.nested(ELEMENT, |one| put(one, element))
+                })
+            });
             self.messages.push(message);
         }
     }
@@ -306,9 +329,9 @@ fn marked_name(payload: &[u8]) -> Option<String> {
     attribute(parts, TABLE_NAME).map(text)
 }
 
-/// The elements of a map.
-pub(super) fn elements(socket: &mut Socket, table: &str, map: &Map) -> io::Result<Vec<Element>> {
-    let answers = socket.dump(|| message(GET_ELEMENTS, 0, table).text(2, map.name))?;
+/// The elements of a set or a map.
+pub(super) fn elements(socket: &mut Socket, table: &str, set: &str) -> io::Result<Vec<Element>> {
+    let answers = socket.dump(|| message(GET_ELEMENTS, 0, table).text(2, set))?;
     let mut found = Vec::new();
     for answer in &answers {
         let list = answer
@@ -317,10 +340,10 @@ pub(super) fn elements(socket: &mut Socket, table: &str, map: &Map) -> io::Resul
             .and_then(|parts| attribute(parts, ELEMENTS));
         for (kind, element) in crate::netlink::attributes(list.unwrap_or_default()) {
             let part = |wanted| attribute(element, wanted).and_then(|part| attribute(part, VALUE));
-            if let (ELEMENT, Some(key), Some(data)) = (kind, part(ELEMENT_KEY), part(ELEMENT_DATA)) {
+            if let (ELEMENT, Some(key)) = (kind, part(ELEMENT_KEY)) {
                 found.push(Element {
                     key: key.to_vec(),
-                    data: data.to_vec(),
+                    data: part(ELEMENT_DATA).unwrap_or_default().to_vec(),
                 });
             }
         }

@@ -1,7 +1,7 @@
 //! What is asked about networks.
 
-use berth_exec::ExecError;
-use berth_exec::netlink::taken_subnets;
+use std::sync::Arc;
+
 use berth_wire::docker::{EndpointSettings, NetworkCreate};
 
 use super::EngineHandle;
@@ -43,8 +43,12 @@ impl Networks<'_> {
     /// # Errors
     /// Also when another one has that id.
     pub async fn create_as(self, id: Option<String>, request: NetworkCreate) -> Result<String, Failure> {
-        let taken = self.0.actions.blocking(taken_subnets).await?;
-        let taken = taken.map_err(ExecError::from)?;
+        let shared = Arc::clone(&self.0.actions.shared);
+        let taken = self
+            .0
+            .actions
+            .blocking(move || shared.launcher.taken_subnets())
+            .await??;
         let used = taken.iter().map(|subnet| (subnet.address, subnet.prefix_len));
         let wish = NetworkSpec {
             request,

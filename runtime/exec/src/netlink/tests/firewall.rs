@@ -15,7 +15,7 @@ fn iptables(line: &str) -> String {
     call("iptables", line)
 }
 
-fn call(program: &str, line: &str) -> String {
+pub(super) fn call(program: &str, line: &str) -> String {
     let done = Command::new(program).args(line.split(' ')).output();
     let done = done.expect("this test needs Debian's iptables");
     assert!(

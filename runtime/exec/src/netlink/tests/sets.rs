@@ -1,0 +1,119 @@
+//! Networks as elements of sets, and what is known of the host's subnets.
+
+use std::net::Ipv4Addr;
+
+use super::super::{HostSubnets, taken_subnets};
+use super::firewall::call;
+use super::{BridgeConfig, TABLE, nft, on_a_host};
+use crate::nft::NetworkConfig;
+
+/// Of all kinds, and of two lengths in each family.
+fn network(number: u16) -> NetworkConfig {
+    let ipv6 = (
+        [0xfd00, number, 0, 0, 0, 0, 0, 1].into(),
+        [64, 61][usize::from(number % 2)],
+    );
+    NetworkConfig {
+        bridge: BridgeConfig {
+            name: format!("br-{number}"),
+            address: Ipv4Addr::from(0x0a00_0001 + (u32::from(number) << 8)),
+            prefix_len: [24, 27][usize::from(number % 2)],
+            mtu: None,
+        },
+        internal: number % 5 == 4,
+        masquerade: number % 7 != 6,
+        ipv6: (number % 3 == 2).then_some(ipv6),
+    }
+}
+
+/// The words of the table as `nft` prints it, in an order that does not depend on that of sets and elements.
+fn listed() -> Vec<String> {
+    let table = call("nft", &format!("list table inet {TABLE}"));
+    let words = table
+        .split([',', ' ', '\t', '\n'])
+        .filter(|word| !word.is_empty());
+    let mut words: Vec<String> = words.map(str::to_owned).collect();
+    words.sort();
+    words
+}
+
+#[test]
+fn a_thousand_networks_need_no_more_rules_than_ten() {
+    on_a_host(|| {
+        let networks: Vec<_> = (0..1000).map(network).collect();
+        let rules = || call("nft", &format!("--terse list table inet {TABLE}"));
+        (1..=10).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
+        let few = rules();
+        (11..=1000).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
+        assert_eq!(rules(), few);
+        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        let one_by_one = listed();
+        nft::remove_table(TABLE).unwrap();
+        nft::ensure_networks(TABLE, &networks).unwrap();
+        assert!(listed() == one_by_one, "all at once is the same");
+        nft::ensure_networks(TABLE, &networks[..999]).unwrap();
+        assert!(
+            !listed().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned())
+        );
+        assert!(!nft::is_whole(TABLE, &networks).unwrap());
+    });
+}
+
+#[test]
+fn a_table_that_nft_saved_and_loaded_is_the_same() {
+    on_a_host(|| {
+        let networks: Vec<_> = (0..10).map(network).collect();
+        nft::ensure_networks(TABLE, &networks).unwrap();
+        let (before, file) = (listed(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&file, call("nft", "list ruleset")).unwrap();
+        call("nft", "flush ruleset");
+        call("nft", &format!("-f {}", file.path().display()));
+        assert!(nft::is_whole(TABLE, &networks).unwrap());
+        assert_eq!(listed(), before);
+        call("nft", &format!("flush set inet {TABLE} hidden_27"));
+        assert!(!nft::is_whole(TABLE, &networks).unwrap());
+        nft::ensure_networks(TABLE, &networks).unwrap();
+        assert_eq!(listed(), before);
+    });
+}
+
+#[test]
+fn what_is_known_of_the_hosts_subnets_follows_every_change() {
+    on_a_host(|| {
+        let sorted = |taken: Vec<super::super::Taken>| {
+            let subnets = taken.iter().map(|subnet| (subnet.address, subnet.prefix_len));
+            subnets.collect::<std::collections::BTreeSet<_>>()
+        };
+        let many = tempfile::NamedTempFile::new().unwrap();
+        let routes = (0..5_000)
+            .map(|number| format!("route add {}/32 dev two\n", Ipv4Addr::from(0x0b00_0000 + number)));
+        std::fs::write(&many, routes.collect::<String>()).unwrap();
+        let more_than_the_kernel_keeps = format!("-batch {}", many.path().display());
+        let mut known = HostSubnets::default();
+        for change in [
+            "link add one up type bridge",
+            "link add two up type bridge",
+            "address add 10.1.0.1/24 dev one",
+            "address add 10.2.0.1/24 dev two",
+            "route add 10.3.0.0/16 via 10.1.0.9",
+            "link set one down",
+            "link set one up",
+            "route add 10.4.0.0/16 via 10.1.0.9",
+            "address del 10.1.0.1/24 dev one",
+            "route add 10.5.0.0/16 nexthop via 10.2.0.8 nexthop via 10.2.0.9",
+            "route add 10.6.0.0/16 dev one",
+            "link del one",
+            "route add 10.7.0.0/16 dev two table 7",
+            &more_than_the_kernel_keeps,
+            "route del 11.0.0.1/32",
+            "link set two down",
+        ] {
+            call("ip", change);
+            assert_eq!(
+                sorted(known.taken().unwrap()),
+                sorted(taken_subnets().unwrap()),
+                "after {change}"
+            );
+        }
+    });
+}

@@ -1,0 +1,161 @@
+//! The chains of the table, and their rules.
+//!
+//! There are none of IPv6 as long as no network has it: a kernel may lack it. What is sent to `::1` or to a link-local address of the
+//! host is left to the socket that reserves the port, since the kernel never routes that to another interface.
+
+use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
+
+use super::NetworkConfig;
+use super::expression::Expression::{
+    Accept, CameFrom, Drop, Established, From, In, Ipv4, Ipv6, Masquerade, NotIn, To, To6, ToHost,
+    TranslateByAddress, TranslateByAddress6, TranslateByPort, TranslateByPort6, Translated,
+};
+use super::expression::Field::{self, Destination, Source};
+use super::expression::{Expression, Prefix, Test};
+use super::published::{ANYWHERE, ANYWHERE6, SOMEWHERE, SOMEWHERE6};
+use super::sets::{self, Set};
+use super::transaction::Hook;
+use super::{FORWARD, INCOMING, LEAVING, OUTGOING, RAW};
+use crate::netlink::mask;
+
+const LOOPBACK: &str = "lo";
+const LOOPBACK_NETWORK: [u8; 4] = [127, 0, 0, 0];
+const LOOPBACK_PREFIX: u8 = 8;
+
+const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
+const LINK_LOCAL_PREFIX: u8 = 10;
+
+type Rules = Vec<Vec<Expression>>;
+
+/// All chains of the table. The first network is the engine's own.
+pub(super) fn chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
+    let prefixes = sets::prefixes(networks);
+    let translation = translation(has_ipv6(networks));
+    let mut chains = [
+        ("raw", RAW, vec![only_from_loopback()]),
+        ("incoming", INCOMING, translation.clone()),
+        ("outgoing", OUTGOING, translation),
+        ("leaving", LEAVING, Vec::new()),
+        ("forward", FORWARD, Vec::new()),
+    ];
+    if let (Some(own), [(.., raw), _, _, (.., leaving), (.., forward)]) = (networks.first(), &mut chains) {
+        raw.extend(hide(own, &prefixes));
+        *leaving = masquerade(&prefixes);
+        *forward = separate();
+    }
+    chains
+}
+
+pub(super) fn has_ipv6(networks: &[NetworkConfig]) -> bool {
+    networks.iter().any(|network| network.ipv6.is_some())
+}
+
+fn family(prefix: Prefix) -> Expression {
+    match prefix {
+        Prefix::Four(_) => Ipv4,
+        Prefix::Six(_) => Ipv6,
+    }
+}
+
+/// The bridges route to 127.0.0.0/8; without this, neighbours would reach what listens there.
+fn only_from_loopback() -> Vec<Expression> {
+    vec![
+        Ipv4,
+        CameFrom(LOOPBACK.to_owned(), Test::IsNot),
+        To(LOOPBACK_NETWORK, mask(LOOPBACK_PREFIX)),
+        Drop,
+    ]
+}
+
+/// Containers are reached by their published ports only, so this comes before anything is translated.
+fn hide(own: &NetworkConfig, prefixes: &BTreeSet<Prefix>) -> Rules {
+    // What the host serves on the address of the engine's own network is for the others too.
+    let mut rules = vec![vec![
+        Ipv4,
+        To(own.bridge.address.octets(), u32::MAX),
+        In(vec![Field::In], Set::Open),
+        Accept,
+    ]];
+    for &prefix in prefixes {
+        let mut rule = vec![
+            family(prefix),
+            CameFrom(LOOPBACK.to_owned(), Test::IsNot),
+            In(vec![Destination(prefix)], Set::Hidden(prefix)),
+            NotIn(vec![Destination(prefix), Field::In], Set::OnBridge(prefix)),
+        ];
+        if matches!(prefix, Prefix::Six(_)) {
+            // The bridge's own address is the host's.
+            rule.push(NotIn(vec![Destination(Prefix::ADDRESS6)], Set::Gateways6));
+        }
+        rule.push(Drop);
+        rules.push(rule);
+    }
+    rules
+}
+
+/// The port of one address goes before that of all addresses.
+fn translation(has_ipv6: bool) -> Rules {
+    let mut rules = vec![
+        vec![Ipv4, ToHost, TranslateByAddress(SOMEWHERE.name)],
+        vec![Ipv4, ToHost, TranslateByPort(ANYWHERE.name)],
+    ];
+    let six = |translate| {
+        vec![
+            Ipv6,
+            ToHost,
+            To6(Ipv6Addr::LOCALHOST, 128, Test::IsNot),
+            To6(LINK_LOCAL, LINK_LOCAL_PREFIX, Test::IsNot),
+            translate,
+        ]
+    };
+    if has_ipv6 {
+        rules.extend(
+            [
+                TranslateByAddress6(SOMEWHERE6.name),
+                TranslateByPort6(ANYWHERE6.name),
+            ]
+            .map(six),
+        );
+    }
+    rules
+}
+
+/// Sources that the other side could not answer get an address of the host.
+fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
+    let mut rules = vec![vec![
+        Ipv4,
+        From(LOOPBACK_NETWORK, mask(LOOPBACK_PREFIX)),
+        In(vec![Field::Out], Set::Bridges),
+        Masquerade,
+    ]];
+    for &prefix in prefixes {
+        rules.push(vec![
+            family(prefix),
+            In(vec![Source(prefix)], Set::Masqueraded(prefix)),
+            NotIn(vec![Source(prefix), Field::Out], Set::OnBridge(prefix)),
+            Masquerade,
+        ]);
+        // By address, not by interface: a bridged packet has the bridge on both sides only sometimes.
+        rules.push(vec![
+            family(prefix),
+            Translated,
+            In(vec![Source(prefix), Destination(prefix)], Set::SameSubnet(prefix)),
+            Masquerade,
+        ]);
+    }
+    rules
+}
+
+/// New connections go out of a bridge, or come in by a translation. What is internal comes first: no later rule lets it pass then.
+fn separate() -> Rules {
+    let crosses = || NotIn(vec![Field::In, Field::Out], Set::SameBridge);
+    let to_open = || In(vec![Field::Out], Set::Open);
+    vec![
+        vec![In(vec![Field::In], Set::Internal), crosses(), Drop],
+        vec![In(vec![Field::Out], Set::Internal), crosses(), Drop],
+        vec![Established, Accept],
+        vec![Translated, Accept],
+        vec![to_open(), crosses(), Drop],
+    ]
+}
