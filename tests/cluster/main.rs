@@ -32,6 +32,7 @@ mod srv;
 mod strangers;
 mod upgrade;
 mod v3_members;
+mod v3_reports;
 mod v3_robustness;
 mod workload;
 

@@ -1,7 +1,9 @@
 //! CoreDNS and traefik 2 and 3 find containers in the keyspace of v3.
 //!
-//! Debian has neither. The lookup of CoreDNS's etcd plugin is replayed, and `BERTH_TRAEFIK=/path` runs a real traefik too.
+//! Debian has neither. The lookup of CoreDNS's etcd plugin is replayed; `BERTH_COREDNS=/path` and `BERTH_TRAEFIK=/path` run the real
+//! programs too.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
@@ -66,20 +68,71 @@ fn serve(bench: &Bench, name: &str) -> String {
     id[..12].to_owned()
 }
 
+/// The program that a variable names.
+fn named(variable: &str) -> Option<Command> {
+    let Some(program) = std::env::var_os(variable) else {
+        let words = format!("skipped: the real program, since {variable} names none\n");
+        std::io::Write::write_all(&mut std::io::stderr(), words.as_bytes()).unwrap();
+        return None;
+    };
+    let mut command = Command::new(program);
+    command.env_clear();
+    Some(command)
+}
+
+/// A real CoreDNS that asks the store, if one is named.
+struct CoreDns(Option<(Process, u16)>);
+
+impl CoreDns {
+    fn start(store: &Store, scratch: &Scratch) -> Self {
+        Self(named("BERTH_COREDNS").map(|mut coredns| {
+            let (port, file, url) = (free_port(), scratch.join("Corefile"), store.url());
+            let zone =
+                format!("skydns.local:{port} {{\n bind 127.0.0.1\n etcd {{\n endpoint {url}\n }}\n}}\n");
+            std::fs::write(&file, zone).unwrap();
+            (
+                Process::start(coredns.arg("-conf").arg(file), &scratch.join("coredns.log")),
+                port,
+            )
+        }))
+    }
+
+    /// Waits until the name has the addresses of these records, and as many of the type SRV.
+    fn answers(&self, name: &str, records: &[Value]) {
+        let Some((_, port)) = &self.0 else {
+            return;
+        };
+        let dig = |kind: &str| {
+            let words = ["@127.0.0.1", "-p", &port.to_string(), "+short", name, kind];
+            let said = Command::new("dig").args(words).output().unwrap();
+            said.status
+                .success()
+                .then(|| String::from_utf8(said.stdout).unwrap())
+        };
+        let wanted: BTreeSet<&str> = records
+            .iter()
+            .map(|record| record["host"].as_str().unwrap())
+            .collect();
+        until(&format!("{wanted:?} from CoreDNS"), PATIENCE, || {
+            let with_port = dig("SRV")?
+                .lines()
+                .filter(|line| line.split(' ').nth(2) == Some("80"))
+                .count();
+            (dig("A")?.lines().collect::<BTreeSet<_>>() == wanted && with_port == wanted.len()).then_some(())
+        });
+    }
+}
+
 /// A real traefik that follows the store, if one is named.
 struct Traefik(Option<(Process, SocketAddr)>);
 
 impl Traefik {
     fn start(store: &Store, scratch: &Scratch) -> Self {
-        let Some(program) = std::env::var_os("BERTH_TRAEFIK") else {
-            let words = "skipped: traefik itself, since BERTH_TRAEFIK names no program\n";
-            std::io::Write::write_all(&mut std::io::stderr(), words.as_bytes()).unwrap();
+        let Some(mut traefik) = named("BERTH_TRAEFIK") else {
             return Self(None);
         };
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-        let mut traefik = Command::new(program);
         traefik
-            .env_clear()
             .args([
                 "--global.checknewversion=false",
                 "--global.sendanonymoususage=false",
@@ -119,10 +172,13 @@ fn coredns_and_traefik_find_containers_while_their_engine_lives() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let mut bench = join(&store, &["--registry-layout", "plain,skydns,traefik"]);
+    let real = CoreDns::start(&store, &scratch);
     let records = |count: usize| {
-        until(&format!("{count} records"), PATIENCE, || {
+        let found = until(&format!("{count} records"), PATIENCE, || {
             Some(coredns(&store, "web.skydns.local")).filter(|found| found.len() == count)
-        })
+        });
+        real.answers("web.skydns.local", &found);
+        found
     };
     let id = serve(&bench, "one");
     let address = bench.address("one");
