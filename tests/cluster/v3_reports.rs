@@ -108,7 +108,7 @@ fn a_kill_loses_no_revision_and_parts_no_members() {
             let first = put(client, "first", "v");
             let acknowledged = std::thread::scope(|scope| {
                 let writers = ["a", "b", "c", "d"].map(|key| scope.spawn(move || work(client, key)));
-                let goal = first + 40 + 7 * i64::try_from(round).unwrap();
+                let goal = first + 40 + 7 * round;
                 until("some load", LONGEST, || {
                     (put(client, "last", "v") > goal).then_some(())
                 });

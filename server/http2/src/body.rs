@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http_body::Frame;
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,9 +19,8 @@ pub(crate) struct RunQueue {
 }
 
 impl RunQueue {
-    /// Exchanges them for an empty list.
-    pub(crate) fn swap(&self, empty: &mut Vec<u32>) {
-        std::mem::swap(&mut *lock(&self.streams), empty);
+    pub(crate) fn move_to(&self, turns: &mut VecDeque<u32>) {
+        turns.extend(lock(&self.streams).drain(..));
     }
 
     /// The task runs, so what it queues itself need not wake it.

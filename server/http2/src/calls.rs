@@ -10,6 +10,7 @@ use http::HeaderMap;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake as _, Waker};
+use tokio::task::coop::has_budget_remaining;
 
 /// Calls at once on one connection; further ones wait in the client, unseen.
 pub(crate) const MAX_CALLS: u16 = 10_000;
@@ -80,8 +81,8 @@ pub(crate) struct Calls<S: Service> {
     service: S,
     streams: BTreeMap<u32, Stream<S>>,
     pub(crate) queue: Arc<RunQueue>,
-    /// The streams whose turn it is; kept for its memory.
-    turns: Vec<u32>,
+    /// The streams that were taken from the queue and have not had their turn yet.
+    turns: VecDeque<u32>,
     /// The streams that need room, which they get one after the other.
     line: VecDeque<u32>,
     received: Received,
@@ -100,7 +101,7 @@ impl<S: Service> Calls<S> {
             service,
             streams: BTreeMap::new(),
             queue: Arc::default(),
-            turns: Vec::new(),
+            turns: VecDeque::new(),
             line: VecDeque::new(),
             received: Received::default(),
             window: FIRST_WINDOW.into(),
@@ -231,8 +232,13 @@ impl<S: Service> Calls<S> {
         true
     }
 
+    /// Whether a stream could go on.
+    pub(crate) fn can_run(&self, output: &Output) -> bool {
+        !self.turns.is_empty() || self.can_send(output) || !self.queue.is_empty()
+    }
+
     /// Whether streams wait for room that there is.
-    pub(crate) fn can_send(&self, output: &Output) -> bool {
+    fn can_send(&self, output: &Output) -> bool {
         !self.line.is_empty() && self.window > 0 && output.room() > 0
     }
 
@@ -241,12 +247,13 @@ impl<S: Service> Calls<S> {
         if std::mem::take(&mut self.has_grown) {
             self.streams.values().for_each(Stream::resume);
         }
-        let mut turns = std::mem::take(&mut self.turns);
-        self.queue.swap(&mut turns);
-        for id in turns.drain(..) {
+        self.queue.move_to(&mut self.turns);
+        // Once the task has had its share of the runtime, a call could only ask for another turn.
+        while has_budget_remaining()
+            && let Some(id) = self.turns.pop_front()
+        {
             self.turn(id, false, output);
         }
-        self.turns = turns;
         while self.can_send(output)
             && let Some(id) = self.line.pop_front()
         {

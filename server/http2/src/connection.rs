@@ -108,6 +108,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let this = self.get_mut();
         this.session.calls.queue.wake_nobody();
+        // What is left from the last time goes first: many calls would use up the task's share again.
+        let _ = this.poll_write(context)?;
         let mut is_drained = false;
         for _ in 0..ROUNDS {
             if !is_drained && !this.session.output.is_full() {
@@ -124,8 +126,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
                     .map_err(Error::from);
             }
             let Session { calls, output, .. } = &mut *this.session;
-            let has_work =
-                !is_drained && !output.is_full() || calls.can_send(output) || !calls.queue.is_empty();
+            let has_work = !is_drained && !output.is_full() || calls.can_run(output);
             if !has_work && calls.queue.may_sleep(context.waker()) {
                 output.rest();
                 return Poll::Pending;

@@ -96,7 +96,7 @@ mod tests {
     use berth_replica::{Entry, Message};
 
     fn forward(bytes: usize) -> Message {
-        let data = vec![0; bytes];
+        let data = vec![0; bytes].into();
         let entries = vec![Entry {
             data,
             ..Entry::default()

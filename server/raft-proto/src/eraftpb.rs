@@ -4,6 +4,7 @@ use std::mem;
 use std::sync::LazyLock;
 
 use prost::Enumeration;
+use prost::bytes::Bytes;
 
 /// What an entry of the log carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
@@ -79,12 +80,12 @@ pub struct Entry {
     /// Its place in the log.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// What is to be applied.
-    #[prost(bytes = "vec", tag = "4")]
-    pub data: Vec<u8>,
+    /// What is to be applied. Clones share it: Raft makes one for the log, for each follower, and to apply it.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: Bytes,
     /// What the proposer wants to find with it.
-    #[prost(bytes = "vec", tag = "6")]
-    pub context: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub context: Bytes,
     /// Not in use any more; old logs may have it.
     #[prost(bool, tag = "5")]
     pub sync_log: bool,
@@ -306,6 +307,19 @@ macro_rules! accessors {
             mem::take(&mut self.$field)
         }
     };
+    (@shared $field:ident $type:ty, $get:ident, $take:ident) => {
+        #[doc = concat!("The field `", stringify!($field), "`.")]
+        #[inline]
+        #[must_use]
+        pub fn $get(&self) -> &[u8] {
+            &self.$field
+        }
+        #[doc = concat!("Takes the field `", stringify!($field), "` out.")]
+        #[inline]
+        pub fn $take(&mut self) -> $type {
+            mem::take(&mut self.$field)
+        }
+    };
     (@part $field:ident $type:ty, $get:ident, $set:ident, $change:ident, $take:ident) => {
         #[doc = concat!("The field `", stringify!($field), "`, an empty one where there is none.")]
         #[inline]
@@ -336,8 +350,8 @@ accessors! { Entry:
     choice entry_type: EntryType = get_entry_type;
     number term: u64 = get_term, set_term;
     number index: u64 = get_index, set_index;
-    list data: u8 = get_data, set_data, mut_data, take_data;
-    list context: u8 = get_context, set_context, mut_context, take_context;
+    shared data: Bytes = get_data, take_data;
+    shared context: Bytes = get_context, take_context;
 }
 
 accessors! { SnapshotMetadata:
@@ -420,8 +434,8 @@ mod tests {
             entry_type: EntryType::EntryConfChangeV2 as i32,
             term: 3,
             index: 300,
-            data: vec![7, 8],
-            context: vec![9],
+            data: vec![7, 8].into(),
+            context: vec![9].into(),
             sync_log: true,
         };
         let bytes = [8, 2, 16, 3, 24, 172, 2, 34, 2, 7, 8, 40, 1, 50, 1, 9];

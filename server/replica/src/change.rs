@@ -163,8 +163,8 @@ pub(crate) fn encode(origin: Origin, change: &Change, roster: &Roster) -> Entry 
     }
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
-        data: raft_change(change).encode_to_vec(),
-        context,
+        data: raft_change(change).encode_to_vec().into(),
+        context: context.into(),
         ..Entry::default()
     }
 }
@@ -194,7 +194,7 @@ pub(crate) fn decode(entry: &Entry) -> Result<Step, CodecError> {
     if entry.data.is_empty() && entry.context.is_empty() {
         return Ok(Step::Leave);
     }
-    let raft = ConfChangeV2::decode(entry.data.as_slice()).map_err(CodecError::Malformed)?;
+    let raft = ConfChangeV2::decode(entry.get_data()).map_err(CodecError::Malformed)?;
     let (origin, rest) = entry
         .context
         .split_at_checked(entry::ORIGIN_BYTES)

@@ -40,8 +40,9 @@ fn big_endian(bytes: &[u8]) -> u64 {
 /// An entry to propose. Raft gives it its term and index.
 pub(crate) fn encode(origin: Origin, command: &Command) -> Entry {
     Entry {
-        data: command.encode(),
-        context: origin.encode(),
+        // Without spare capacity, which the log would keep.
+        data: command.encode().into_boxed_slice().into(),
+        context: origin.encode().into(),
         ..Entry::default()
     }
 }

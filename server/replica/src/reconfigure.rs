@@ -187,7 +187,7 @@ impl Replica {
                 from: own,
                 to,
                 entries: vec![Entry {
-                    data: context.encode(),
+                    data: context.encode().into(),
                     ..Entry::default()
                 }],
                 ..Message::default()

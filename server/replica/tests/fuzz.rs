@@ -259,7 +259,7 @@ fn distort_entry(noise: &mut Noise, message: &mut Message) {
         1 => entry.term = noise.edge(),
         2 => entry.entry_type = i32::from(noise.byte() % 4),
         3 => entry.context.truncate(noise.below(17)),
-        _ => entry.data = some_bytes(noise, 50),
+        _ => entry.data = some_bytes(noise, 50).into(),
     }
 }
 
@@ -379,7 +379,7 @@ fn no_bytes_make_a_decoder_or_a_member_panic() {
 fn sizes_of_entries_and_messages_have_limits() {
     let entry = |bytes: usize| {
         encode_entry(&Entry {
-            data: vec![7; bytes],
+            data: vec![7; bytes].into(),
             ..Entry::default()
         })
     };

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, Response, Scratch, Store, request_within};
 
-use crate::figures::{table, wished};
+use crate::figures::{cpu_seconds, table, wished};
 
 /// Keys of 64 bytes, unless `BERTH_BENCH_KEYS` names another number, and the directories that they are spread over.
 const KEYS: u32 = 1_000_000;
@@ -56,6 +56,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
         &[("one member", alone), ("three members", together)]
             .map(|(into, rate)| vec![into.to_owned(), format!("{rate:.1}")]),
     );
+    wait_for_quiet(&cluster)?;
     table(
         &[
             "request to the leader",
@@ -71,6 +72,20 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
         term(leader)? - first_term
     );
     Ok(())
+}
+
+/// The import leaves snapshots running, which would delay the others in the first rows only.
+fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
+    let spent = || cluster.ids().into_iter().map(cpu_seconds).sum::<f64>();
+    let begun = Instant::now();
+    loop {
+        let before = spent();
+        wait_until(Instant::now() + Duration::from_secs(1));
+        if spent() - before < 0.1 {
+            return Ok(());
+        }
+        ensure!(begun.elapsed() < PATIENCE, "the members do not come to rest");
+    }
 }
 
 fn write_keys(file: &Path, keys: u32) -> anyhow::Result<()> {

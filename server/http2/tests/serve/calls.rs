@@ -81,6 +81,14 @@ async fn calls_at_once_pass_through_windows_sockets_and_tables_of_any_size() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn more_calls_than_a_task_may_serve_at_a_time_are_all_answered() {
+    let (_server, client) = usual().await;
+    for answer in join_all((0..3_000).map(|_| call(&client, head("/busy"), b"a"))).await {
+        assert_eq!(answer.expect("an answer").0, b"a");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn metadata_of_every_byte_arrives_while_the_table_turns_over() {
     let (_server, client) = usual().await;
     let allowed: Vec<u8> = (0..=u8::MAX)

@@ -42,6 +42,10 @@ impl Service for Methods {
                     .boxed(),
                 "/endless" => stream::repeat(Ok(vec![7; PIECE_BYTES].into())).boxed(),
                 "/late" => stream::iter([Ok("a".into()), Err(failure())]).boxed(),
+                "/busy" => {
+                    tokio::task::coop::consume_budget().await;
+                    echo.boxed()
+                }
                 "/deaf" => std::future::pending().await,
                 _ => return Err(failure()),
             };

@@ -209,9 +209,9 @@ mod tests {
         Entry {
             index,
             term: 3,
-            data: command.encode(),
+            data: command.encode().into(),
             // Some life of some member, and a number.
-            context: [7_u64.to_be_bytes(), index.to_be_bytes()].concat(),
+            context: [7_u64.to_be_bytes(), index.to_be_bytes()].concat().into(),
             ..Entry::default()
         }
     }

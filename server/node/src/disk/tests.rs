@@ -98,7 +98,7 @@ fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
     Entry {
         index,
         term,
-        data: data.to_vec(),
+        data: data.to_vec().into(),
         ..Entry::default()
     }
 }

@@ -251,7 +251,7 @@ impl EventLoop {
                 from: status.id,
                 to,
                 entries: vec![Entry {
-                    data: NO_READ.to_vec(),
+                    data: NO_READ.to_vec().into(),
                     ..Entry::default()
                 }],
                 ..Message::default()

@@ -247,7 +247,7 @@ fn messages_to_a_slow_member_come_whole_and_in_order() {
         let message = || Message {
             index,
             entries: vec![Entry {
-                data: data.clone(),
+                data: data.clone().into(),
                 ..Entry::default()
             }],
             ..Message::default()

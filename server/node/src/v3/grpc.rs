@@ -29,7 +29,8 @@ impl Service for Calls {
 
     fn call(&self, path: &str, headers: HeaderMap, body: RequestBody) -> Self::Call {
         let Some(mut running) = Running::by_name(path, &self.app.handle.shared) else {
-            let status = Status::new(Code::Unimplemented, format!("unknown method {path}"));
+            // Cut short: a client can repeat a long path with one byte.
+            let status = Status::new(Code::Unimplemented, format!("unknown method {path:.200}"));
             return Box::pin(std::future::ready(Err(status)));
         };
         let call = Call {

@@ -13,8 +13,8 @@ impl Replica {
             return;
         };
         let parts = [context, questions].into_iter().filter(|data| !data.is_empty());
-        let entry = |data| Entry {
-            data,
+        let entry = |data: Vec<u8>| Entry {
+            data: data.into(),
             ..Entry::default()
         };
         let mut round = Message {
@@ -38,7 +38,7 @@ impl Replica {
             if round.from == 0 {
                 self.reads.answer(&context.data, leases::answers(&answers));
             }
-            questions.data = answers;
+            questions.data = answers.into();
         }
         self.consensus.step(round);
     }

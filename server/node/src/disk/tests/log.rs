@@ -109,7 +109,7 @@ fn batches_and_entries_may_be_larger_than_a_segment() {
     let recovered = scratch.recovered();
     assert_eq!(recovered.entries.len(), 310);
     assert_eq!(recovered.entries[200], large);
-    assert_eq!(recovered.entries[300].data, [9; 5000]);
+    assert_eq!(recovered.entries[300].data[..], [9; 5000]);
     assert_eq!(recovered.hard_state, hard_state(2, 0, 200));
     scratch.fill(|disk| persist(disk, entries(311..=311, 2)));
     assert_eq!(scratch.recovered().entries.len(), 311);
