@@ -83,8 +83,10 @@ async fn calls_at_once_pass_through_windows_sockets_and_tables_of_any_size() {
 #[tokio::test(start_paused = true)]
 async fn more_calls_than_a_task_may_serve_at_a_time_are_all_answered() {
     let (_server, client) = usual().await;
-    for answer in join_all((0..3_000).map(|_| call(&client, head("/busy"), b"a"))).await {
-        assert_eq!(answer.expect("an answer").0, b"a");
+    // h2 takes thousands of shorter frames that it has not read yet for an attack.
+    let sent = [7; 256];
+    for answer in join_all((0..3_000).map(|_| call(&client, head("/busy"), &sent))).await {
+        assert_eq!(answer.expect("an answer").0, sent);
     }
 }
 
