@@ -1,5 +1,5 @@
-//! Events as protocol buffers, written straight from the shared versions. One change may go to thousands of watches, and to make
-//! a message for each would cost ten times as much.
+//! Events and versions as protocol buffers, written straight from what is shared. One change may go to thousands of watches, and
+//! to make a message for each would cost ten times as much.
 
 use crate::history::Change;
 use crate::version::Version;
@@ -58,7 +58,7 @@ impl Change {
         let previous = self.previous.as_ref().filter(|_| with_previous);
         let versions = [(2, Some(&self.version)), (3, previous)];
         let versions =
-            versions.map(|(field, version)| version.map(|version| (field, version, length(version))));
+            versions.map(|(field, version)| version.map(|version| (field, version, version.message_len())));
         let bytes = kind.len()
             + versions
                 .iter()
@@ -70,34 +70,35 @@ impl Change {
         out.extend_from_slice(kind);
         for (field, version, length) in versions.into_iter().flatten() {
             put(out, bytes_field(field), length as u64);
-            put_bytes(out, 1, version.key());
-            put_number(out, 2, version.created());
-            put_number(out, 3, version.modified());
-            put_number(out, 4, version.number());
-            put_bytes(out, 5, version.value());
-            put_number(out, 6, version.lease());
+            version.append_message(out);
         }
     }
 }
 
-/// Of its `KeyValue`, in which zeros and empty fields are left out.
-fn length(version: &Version) -> usize {
-    let texts = [version.key().len(), version.value().len()].into_iter();
-    let numbers = [
-        version.created(),
-        version.modified(),
-        version.number(),
-        version.lease(),
-    ]
-    .into_iter();
-    let numbers = numbers
-        .filter(|number| *number != 0)
-        .map(|number| 1 + digits(number.cast_unsigned()));
-    texts
-        .filter(|length| *length > 0)
-        .map(framed)
-        .chain(numbers)
-        .sum()
+impl Version {
+    /// Adds the bytes of [`Version::message`].
+    pub fn append_message(&self, out: &mut Vec<u8>) {
+        put_bytes(out, 1, self.key());
+        put_number(out, 2, self.created());
+        put_number(out, 3, self.modified());
+        put_number(out, 4, self.number());
+        put_bytes(out, 5, self.value());
+        put_number(out, 6, self.lease());
+    }
+
+    /// How many these are: zeros and empty fields are left out.
+    pub fn message_len(&self) -> usize {
+        let texts = [self.key().len(), self.value().len()].into_iter();
+        let numbers = [self.created(), self.modified(), self.number(), self.lease()].into_iter();
+        let numbers = numbers
+            .filter(|number| *number != 0)
+            .map(|number| 1 + digits(number.cast_unsigned()));
+        texts
+            .filter(|length| *length > 0)
+            .map(framed)
+            .chain(numbers)
+            .sum()
+    }
 }
 
 /// Of a field with so many bytes.

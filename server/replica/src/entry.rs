@@ -2,6 +2,7 @@
 
 use crate::error::CodecError;
 use berth_store::Command;
+use prost::bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 
 pub(crate) const ORIGIN_BYTES: usize = 16;
@@ -39,10 +40,11 @@ fn big_endian(bytes: &[u8]) -> u64 {
 
 /// An entry to propose. Raft gives it its term and index.
 pub(crate) fn encode(origin: Origin, command: &Command) -> Entry {
+    // Both in one allocation without spare capacity: the log keeps it.
+    let mut data = Bytes::from([command.encode().as_slice(), &origin.encode()].concat());
     Entry {
-        // Without spare capacity, which the log would keep.
-        data: command.encode().into_boxed_slice().into(),
-        context: origin.encode().into(),
+        context: data.split_off(data.len() - ORIGIN_BYTES),
+        data,
         ..Entry::default()
     }
 }

@@ -54,7 +54,7 @@ pub enum CodecError {
     Key(#[from] KeyError),
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Writer(Vec<u8>);
 
 impl Writer {
@@ -82,6 +82,15 @@ impl Writer {
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// What was written so far, for other encoders.
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.0
     }
 
     pub(crate) fn finish(self) -> Vec<u8> {

@@ -4,6 +4,10 @@
 //! used, leases if there are any, the nodes in the order of keys, the slots of the history, an end with a hash over everything. A
 //! record is its length and its bytes.
 
+mod stream;
+
+pub(crate) use stream::RecordStream;
+
 use crate::apply::Store;
 use crate::auth::{
     TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_role, read_user, role_record, user_record,
@@ -41,9 +45,6 @@ const MAX_RECORD_BYTES: usize = 2 * crate::command::MAX_COMMAND_BYTES + (64 << 1
 
 /// No store gets so far; a larger index in a header is damage, and sums with it could overflow.
 const MAX_INDEX: u64 = u64::MAX >> 1;
-
-/// How many records are made at a time when a chunk needs more bytes; chunks are small, so few suffice.
-const RECORDS_AT_A_TIME: usize = 64;
 
 /// Why chunks are not a state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -118,10 +119,8 @@ impl Store {
         Chunks {
             store: self.clone(),
             next: Part::Header,
-            bytes: Vec::new(),
-            at: 0,
+            records: RecordStream::default(),
             sequence: 0,
-            hash: 0,
         }
     }
 }
@@ -131,11 +130,8 @@ impl Store {
 pub struct Chunks {
     store: Store,
     next: Part,
-    bytes: Vec<u8>,
-    /// Up to here the bytes have been handed out.
-    at: usize,
+    records: RecordStream,
     sequence: u64,
-    hash: u64,
 }
 
 #[derive(Debug)]
@@ -154,17 +150,10 @@ impl Iterator for Chunks {
     type Item = ([u8; 8], Vec<u8>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.bytes.len() - self.at < CHUNK_BYTES && !matches!(self.next, Part::Done) {
-            self.bytes.drain(..self.at);
-            self.at = 0;
+        while !self.records.has_chunk() && !matches!(self.next, Part::Done) {
             self.fill();
         }
-        let rest = &self.bytes[self.at..];
-        if rest.is_empty() {
-            return None;
-        }
-        let chunk = rest[..rest.len().min(CHUNK_BYTES)].to_vec();
-        self.at += chunk.len();
+        let chunk = self.records.take_chunk()?;
         let number = self.sequence.to_be_bytes();
         self.sequence += 1;
         Some((number, chunk))
@@ -173,71 +162,50 @@ impl Iterator for Chunks {
 
 impl Chunks {
     fn fill(&mut self) {
-        let mut records = Vec::new();
+        let (store, records) = (&self.store, &mut self.records);
         self.next = match std::mem::replace(&mut self.next, Part::Done) {
             Part::Header => {
-                records.push(header_record(&self.store));
+                records.push(&header_record(store));
                 Part::Auth
             }
             // All at once: their size is bounded.
             Part::Auth => {
-                records.extend(auth_records(&self.store));
+                auth_records(store).for_each(|record| records.push(&record));
                 Part::V3(v3::Records::Header)
             }
-            Part::V3(_) if !self.store.has_v3() => Part::LeasesAfter(0),
-            Part::V3(v3) => v3
-                .fill(&self.store, &mut records)
-                .map_or(Part::LeasesAfter(0), Part::V3),
-            Part::LeasesAfter(mut last) => {
-                for (number, lease) in self.store.leases.after(last).take(RECORDS_AT_A_TIME) {
-                    records.push(lease_record(number, lease));
-                    last = number.get();
-                }
-                if records.len() == RECORDS_AT_A_TIME {
-                    Part::LeasesAfter(last)
-                } else {
-                    Part::NodesAfter(Key::root())
-                }
+            Part::V3(_) if !store.has_v3() => Part::LeasesAfter(0),
+            Part::V3(v3) => v3.fill(store, records).map_or(Part::LeasesAfter(0), Part::V3),
+            Part::LeasesAfter(last) => {
+                let filled = store.leases.after(last).find(|(number, lease)| {
+                    records.push(&lease_record(*number, lease));
+                    records.has_chunk()
+                });
+                filled.map_or(Part::NodesAfter(Key::root()), |(number, _)| {
+                    Part::LeasesAfter(number.get())
+                })
             }
-            Part::NodesAfter(mut last) => {
-                let has_leases = !self.store.leases.is_empty();
-                for (key, node) in self.store.tree.after(last.as_bytes()).take(RECORDS_AT_A_TIME) {
-                    records.push(node_record(key, node, has_leases));
-                    if records.len() == RECORDS_AT_A_TIME {
-                        last = key.clone();
-                    }
-                }
-                if records.len() == RECORDS_AT_A_TIME {
-                    Part::NodesAfter(last)
-                } else {
-                    Part::SlotsFrom(0)
-                }
+            Part::NodesAfter(last) => {
+                let has_leases = !store.leases.is_empty();
+                let filled = store.tree.after(last.as_bytes()).find(|(key, node)| {
+                    records.write(TAG_NODE, |out| write_stored_node(out, key, node, has_leases));
+                    records.has_chunk()
+                });
+                filled.map_or(Part::SlotsFrom(0), |(key, _)| Part::NodesAfter(key.clone()))
             }
             Part::SlotsFrom(from) => {
-                let slots = self.store.history.slots();
-                let to = slots.len().min(from + RECORDS_AT_A_TIME);
-                records.extend(slots.range(from..to).map(|slot| slot_record(slot.as_deref())));
-                if to < slots.len() {
-                    Part::SlotsFrom(to)
-                } else {
-                    Part::End
-                }
+                let filled = store.history.slots().range(from..).position(|slot| {
+                    records.push(&slot_record(slot.as_deref()));
+                    records.has_chunk()
+                });
+                filled.map_or(Part::End, |last| Part::SlotsFrom(from + last + 1))
             }
             Part::End => {
-                let mut out = Writer::default();
-                out.byte(TAG_END);
-                out.number(self.hash);
-                records.push(out.finish());
+                let hash = records.hash();
+                records.write(TAG_END, |out| out.number(hash));
                 Part::Done
             }
             Part::Done => Part::Done,
         };
-        for record in records {
-            self.hash = mix_bytes(self.hash, &record);
-            let mut out = Writer::default();
-            out.bytes(&record);
-            self.bytes.extend_from_slice(&out.finish());
-        }
     }
 }
 
@@ -292,14 +260,11 @@ fn read_lease(from: &mut Reader<'_>) -> Result<(u64, Lease), CodecError> {
     Ok((number, Lease { key, deadline }))
 }
 
-fn node_record(key: &Key, node: &Node, has_leases: bool) -> Vec<u8> {
-    let mut out = Writer::default();
-    out.byte(TAG_NODE);
-    write_node(&mut out, &EventNode::of(key, node));
+fn write_stored_node(out: &mut Writer, key: &Key, node: &Node, has_leases: bool) {
+    write_node(out, &EventNode::of(key, node));
     if has_leases {
         out.number(node.lease.map_or(0, LeaseNumber::get));
     }
-    out.finish()
 }
 
 fn slot_record(event: Option<&Event>) -> Vec<u8> {

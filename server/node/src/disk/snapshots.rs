@@ -38,6 +38,10 @@ const CACHE_BYTES: u64 = 8 << 20;
 const DATABASE_FACTOR: u64 = 3;
 const DATABASE_BYTES: u64 = 4 << 20;
 
+/// A snapshot up to this size is checked by restoring it. A larger one is compared chunk by chunk: a second copy of the state would
+/// double the member's memory.
+const RESTORED_BYTES: u64 = 8 << 20;
+
 /// A handle for the thread that writes snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshots {
@@ -212,8 +216,12 @@ fn write_database(snapshot: &Path, store: &Store) -> Result<(), DiskError> {
     }
     // Opening it again proves that it can be read, and lets sled write now the files that it makes at a first opening:
     // from then on its files do not change, and their checksums hold.
-    let read = read_snapshot(snapshot)?;
-    if read.digest() != store.digest() {
+    let is_same = if bytes <= RESTORED_BYTES {
+        read_snapshot(snapshot)?.digest() == store.digest()
+    } else {
+        holds_chunks(snapshot, store)?
+    };
+    if !is_same {
         return Err(corrupt(
             snapshot,
             0,
@@ -221,6 +229,21 @@ fn write_database(snapshot: &Path, store: &Store) -> Result<(), DiskError> {
         ));
     }
     Ok(())
+}
+
+/// Whether a database has exactly the chunks of a state.
+fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
+    let (db, mut written) = (open_database(snapshot)?, store.chunks());
+    for item in &*db {
+        let (number, chunk) = item.map_err(engine(snapshot))?;
+        if written
+            .next()
+            .is_none_or(|written| number != written.0 || chunk != written.1)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(written.next().is_none())
 }
 
 /// Builds a generation, durable but for its name.

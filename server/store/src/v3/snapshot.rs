@@ -2,8 +2,8 @@
 
 use super::codec::message;
 use crate::apply::Store;
-use crate::codec::{Reader, Writer};
-use crate::snapshot::{CHUNK_BYTES, SnapshotError};
+use crate::codec::Reader;
+use crate::snapshot::{RecordStream, SnapshotError};
 use berth_etcd3::Message as _;
 use berth_etcd3::auth::AuthRoleGetResponse;
 use berth_mvcc::{Builder, Versions};
@@ -14,9 +14,6 @@ const TAG_PERMISSIONS: u8 = 11;
 const TAG_LEARNER: u8 = 12;
 const TAG_LEASE: u8 = 13;
 const TAG_VERSION: u8 = 14;
-
-/// Records of leases that are made at a time.
-const LEASES_AT_A_TIME: usize = 256;
 
 /// Whether a record is one of these.
 pub(crate) fn is_record(tag: u8) -> bool {
@@ -33,67 +30,59 @@ pub(crate) enum Records {
 
 impl Records {
     /// Adds some records, and tells how to go on; none after the last.
-    pub(crate) fn fill(self, store: &Store, records: &mut Vec<Vec<u8>>) -> Option<Records> {
+    pub(crate) fn fill(self, store: &Store, records: &mut RecordStream) -> Option<Records> {
         let keyspace = store.v3();
         match self {
             Records::Header => {
-                records.push(record(TAG_HEADER, |out| {
+                records.write(TAG_HEADER, |out| {
                     out.signed(keyspace.revision());
                     out.signed(keyspace.compacted());
                     out.number(keyspace.grants());
                     out.number(store.auth.revision());
                     out.number(keyspace.digest());
-                }));
-                records.extend(store.auth.stored_permissions().map(|(role, permissions)| {
+                });
+                for (role, permissions) in store.auth.stored_permissions() {
                     let list = AuthRoleGetResponse {
                         header: None,
                         perm: permissions.to_vec(),
                     };
-                    record(TAG_PERMISSIONS, |out| {
+                    records.write(TAG_PERMISSIONS, |out| {
                         out.bytes(role.as_bytes());
                         out.bytes(&list.encode_to_vec());
-                    })
-                }));
-                let learners = store.v3.held_learners.iter();
-                records.extend(learners.map(|id| record(TAG_LEARNER, |out| out.number(*id))));
+                    });
+                }
+                for id in &store.v3.held_learners {
+                    records.write(TAG_LEARNER, |out| out.number(*id));
+                }
                 Some(Records::LeasesAfter(None))
             }
             Records::LeasesAfter(after) => {
-                let mut last = None;
-                for (id, lease) in keyspace.leases_after(after).take(LEASES_AT_A_TIME) {
-                    last = Some(id);
-                    records.push(record(TAG_LEASE, |out| {
-                        out.signed(id);
+                let filled = keyspace.leases_after(after).find(|(id, lease)| {
+                    records.write(TAG_LEASE, |out| {
+                        out.signed(*id);
                         out.signed(lease.ttl);
                         out.number(lease.serial);
-                    }));
-                }
-                Some(last.map_or_else(
+                    });
+                    records.has_chunk()
+                });
+                Some(filled.map_or_else(
                     || Records::Versions(keyspace.stored()),
-                    |_| Records::LeasesAfter(last),
+                    |(id, _)| Records::LeasesAfter(Some(id)),
                 ))
             }
             Records::Versions(mut versions) => {
-                let mut bytes = 0;
-                while bytes < CHUNK_BYTES as u64 {
+                while !records.has_chunk() {
                     let version = versions.next()?;
-                    bytes += version.bytes();
-                    records.push(record(TAG_VERSION, |out| {
+                    records.write(TAG_VERSION, |out| {
                         out.number(version.order().into());
-                        out.bytes(&version.message().encode_to_vec());
-                    }));
+                        out.number(version.message_len() as u64);
+                        version.append_message(out.buffer());
+                    });
                 }
                 Some(Records::Versions(versions))
             }
         }
     }
-}
-
-fn record(tag: u8, write: impl FnOnce(&mut Writer)) -> Vec<u8> {
-    let mut out = Writer::default();
-    out.byte(tag);
-    write(&mut out);
-    out.finish()
 }
 
 /// What was read of these records so far: the keyspace, and the digest that it has to come to.

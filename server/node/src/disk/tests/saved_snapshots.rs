@@ -70,8 +70,11 @@ fn a_snapshot_comes_back_with_the_entries_after_it() {
 fn a_large_snapshot_and_an_empty_one_come_back() {
     let scratch = Scratch::new();
     let mut large = store(2000);
-    let put = Put::file(Key::parse("/large").unwrap(), vec![3; 1 << 20]);
-    large.apply(&Kind::Set(put).into()).unwrap();
+    // With their events, too much to be checked by a second copy.
+    for number in 0..5 {
+        let put = Put::file(Key::parse(&format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
+        large.apply(&Kind::Set(put).into()).unwrap();
+    }
     scratch.fill(|disk| {
         persist(disk, entries(1..=9, 1));
         save(disk, &mark(1, 1), &Store::new());

@@ -1,0 +1,52 @@
+//! The records of a snapshot that wait to be cut into chunks.
+
+use super::CHUNK_BYTES;
+use crate::codec::Writer;
+use crate::digest::mix_bytes;
+
+/// Records, each behind its length.
+#[derive(Debug, Default)]
+pub(crate) struct RecordStream {
+    bytes: Writer,
+    /// Up to here the bytes have been handed out.
+    at: usize,
+    /// Of all records so far.
+    hash: u64,
+    /// The last record of [`RecordStream::write`]; kept for its memory.
+    record: Writer,
+}
+
+impl RecordStream {
+    /// Adds a record.
+    pub(crate) fn push(&mut self, record: &[u8]) {
+        self.hash = mix_bytes(self.hash, record);
+        self.bytes.buffer().drain(..std::mem::take(&mut self.at));
+        self.bytes.bytes(record);
+    }
+
+    /// Adds a record with this tag, without an allocation.
+    pub(crate) fn write(&mut self, tag: u8, write: impl FnOnce(&mut Writer)) {
+        let mut record = std::mem::take(&mut self.record);
+        record.buffer().clear();
+        record.byte(tag);
+        write(&mut record);
+        self.push(record.buffer());
+        self.record = record;
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Whether a whole chunk waits.
+    pub(crate) fn has_chunk(&self) -> bool {
+        self.bytes.len() - self.at >= CHUNK_BYTES
+    }
+
+    /// The next chunk, which is shorter if no more bytes wait.
+    pub(super) fn take_chunk(&mut self) -> Option<Vec<u8>> {
+        let chunk = self.bytes.buffer()[self.at..].chunks(CHUNK_BYTES).next()?;
+        self.at += chunk.len();
+        Some(chunk.to_vec())
+    }
+}
