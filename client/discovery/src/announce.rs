@@ -134,8 +134,6 @@ pub struct Announcer {
     registered: RegisteredKeys,
     known: KnownKeys,
     made: Made,
-    /// The keys for which there was last nothing to decide; none when something else may have changed since.
-    settled: Option<Vec<Arc<ContainerKeys>>>,
     way: Way,
     /// When all keys got their whole time last; none if they are to have it now.
     renewed: Option<Instant>,
@@ -195,7 +193,6 @@ impl Announcer {
             registered,
             known,
             made: Made::default(),
-            settled: None,
             way: Way::Unknown,
             renewed: None,
             events: None,
@@ -371,9 +368,11 @@ impl Announcer {
             if leases {
                 own.extend(instance_documents(container, surroundings));
             }
-            ContainerKeys::new(plain.unwrap_or_default(), own)
+            let instances = plain.unwrap_or_default();
+            ContainerKeys { instances, own }
         };
-        Wanted::new(self.made.keys(running, leases, make), self.settled.as_deref())
+        self.made.update(running, leases, make);
+        self.made.wanted()
     }
 
     /// One round: what should not be there goes, what should be is written, and all is renewed when it is time. False when others
@@ -389,14 +388,14 @@ impl Announcer {
                 self.choose_way().await?;
             }
             let wanted = self.wanted(containers);
-            let is_settled = self.settle(&wanted).await?;
+            let is_settled = self.settle(&wanted).await.inspect_err(|_| self.made.unsettle())?;
             if self.until_renewal().is_zero() {
                 self.renew().await?;
             } else if is_settled {
                 if wanted.scope.is_none() {
                     self.known.tidy(&wanted.keys());
                 }
-                self.settled = Some(wanted.containers);
+                self.made.settle();
                 return Ok(true);
             }
         }
@@ -405,7 +404,11 @@ impl Announcer {
 
     /// Has what is known follow what is wanted by one decision. True when there was nothing to decide.
     async fn settle(&mut self, wanted: &Wanted) -> Result<bool, StoreUnavailable> {
-        let mut unsure = self.known.doubtful();
+        // Only a failure leaves a key in doubt, and the decision after it is about all keys.
+        let mut unsure = match wanted.scope {
+            None => self.known.doubtful(),
+            Some(_) => BTreeSet::new(),
+        };
         // Whoever stands beside a key takes its place.
         unsure.extend(
             given_up(wanted, &self.known)
@@ -448,7 +451,7 @@ impl Announcer {
 
     /// Gives all keys their whole time once more.
     async fn renew(&mut self) -> Result<(), StoreUnavailable> {
-        self.settled = None;
+        self.made.unsettle();
         self.known.refused.clear();
         match self.way {
             Way::Unknown => {}
@@ -501,7 +504,7 @@ impl Announcer {
     /// A refusal of the key itself is told and left; everything else means that the store is away, and whether the key was
     /// written is unknown: the next round finds out.
     fn refuse(&mut self, key: &str, error: SdkError) -> Result<(), StoreUnavailable> {
-        self.settled = None;
+        self.made.unsettle();
         if !error.is_store_refusal() {
             return Err(StoreUnavailable(error));
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All containers that are told of. Those that have not changed are the same as in the list before.
+/// All containers that are told of, in the order of their ids. Those that have not changed are the same as in the list before.
 pub type Registrations = Arc<Vec<Arc<Registration>>>;
 
 /// A container with ports that runs or is started again, also when it is not to be found. The whole list is published at

@@ -6,16 +6,15 @@ use std::sync::Arc;
 use super::instances::{Instance, first_choice, first_of, is_shared};
 use super::known::{KnownKeys, Ours, Write};
 use super::layouts::OwnKey;
-use super::made::{ContainerKeys, mark};
+use super::made::ContainerKeys;
 
 /// The keys that are to be there.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
-    pub(super) containers: Vec<Arc<ContainerKeys>>,
     /// The keys that something may have changed about; none for all. With a thousand containers, a look at all keys would cost a
     /// start more than its own work.
     pub(super) scope: Option<HashSet<String>>,
-    /// Those that have one of these keys.
+    /// The containers that have one of these keys, in the order of their ids.
     concerned: Vec<Arc<ContainerKeys>>,
 }
 
@@ -36,33 +35,8 @@ struct Decision<'a> {
 }
 
 impl Wanted {
-    /// What is to be decided about, when that was wanted last for which there was nothing to decide.
-    pub(super) fn new(containers: Vec<Arc<ContainerKeys>>, settled: Option<&[Arc<ContainerKeys>]>) -> Self {
-        let scope: Option<HashSet<String>> = settled.map(|settled| {
-            let (before, now) = without_common_ends(settled, &containers);
-            let set = |all: &[Arc<ContainerKeys>]| all.iter().map(Arc::as_ptr).collect::<HashSet<_>>();
-            let (known, wanted) = (set(before), set(now));
-            let gone = before.iter().filter(|keys| !wanted.contains(&Arc::as_ptr(keys)));
-            let come = now.iter().filter(|keys| !known.contains(&Arc::as_ptr(keys)));
-            gone.chain(come)
-                .flat_map(|keys| keys.keys())
-                .map(str::to_owned)
-                .collect()
-        });
-        let concerned = match &scope {
-            None => containers.clone(),
-            Some(scope) if scope.is_empty() => Vec::new(),
-            Some(scope) => {
-                let marks = scope.iter().map(|key| mark(key)).collect();
-                let has_one = |keys: &&Arc<ContainerKeys>| keys.may_have(&marks);
-                containers.iter().filter(has_one).cloned().collect()
-            }
-        };
-        Self {
-            containers,
-            scope,
-            concerned,
-        }
+    pub(super) fn new(concerned: Vec<Arc<ContainerKeys>>, scope: Option<HashSet<String>>) -> Self {
+        Self { scope, concerned }
     }
 
     fn concerns(&self, key: &str) -> bool {
@@ -96,28 +70,10 @@ impl Wanted {
         shared.chain(self.own().map(|own| own.key.as_str())).collect()
     }
 
-    fn containers(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn containers(&self) -> impl Iterator<Item = &str> {
         let instances = self.instances().map(|instance| instance.container.as_str());
         instances.chain(self.own().map(|own| own.container.as_str()))
     }
-}
-
-/// Two lists without what both begin and end with.
-pub(super) fn without_common_ends<'a, T>(
-    mut one: &'a [Arc<T>],
-    mut other: &'a [Arc<T>],
-) -> (&'a [Arc<T>], &'a [Arc<T>]) {
-    while let ([first, rest @ ..], [same, others @ ..]) = (one, other)
-        && Arc::ptr_eq(first, same)
-    {
-        (one, other) = (rest, others);
-    }
-    while let ([rest @ .., last], [others @ .., same]) = (one, other)
-        && Arc::ptr_eq(last, same)
-    {
-        (one, other) = (rest, others);
-    }
-    (one, other)
 }
 
 /// The keys of services that are given up here. Whoever stands beside them takes the place, so that has to be known.

@@ -43,7 +43,7 @@ impl Announcer {
 
     /// Learns what is below a directory, and returns the index of the store; 0 when it may not be read.
     pub(super) async fn look(&mut self, directory: &str) -> Result<u64, StoreUnavailable> {
-        self.settled = None;
+        self.made.unsettle();
         let options = GetOptions {
             recursive: true,
             ..GetOptions::default()
@@ -109,7 +109,7 @@ impl Announcer {
         let disturbs =
             (is_gone || value.is_some()) && self.known.told(&node.key, node.modified_index, value.as_deref());
         if disturbs {
-            self.settled = None;
+            self.made.unsettle();
         }
         disturbs
     }

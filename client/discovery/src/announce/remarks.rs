@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use berth_wire::registration::{Registration, Registrations};
 
-use super::decide::without_common_ends;
 use super::documents::left_out;
 use super::instances::refused_names;
+use super::made::differing;
 use super::service_settings::{RefusedName, ServiceSettings};
 use super::traefik::{is_router_rule, is_rule};
 use crate::layout::RegistryLayout;
@@ -27,8 +27,8 @@ impl Remarks {
     /// Says what there is to say of containers that are new.
     pub(super) fn tell(&mut self, registered: &Registrations, layouts: &[RegistryLayout]) {
         let last = std::mem::replace(&mut self.last, Arc::clone(registered));
-        let (_, new) = without_common_ends(&last, registered);
-        for container in new {
+        let (_, new) = differing(&last, registered);
+        for container in &registered[new] {
             if self.known.insert(container.container_id.clone()) {
                 tell(container, layouts);
             }

@@ -124,10 +124,11 @@ impl Rounds {
         let make = |container: &Registration| {
             let container = std::slice::from_ref(container);
             let own = v3_keys(container, &self.layouts, self.advertised.as_deref());
-            ContainerKeys::new(Vec::new(), own)
+            let instances = Vec::new();
+            ContainerKeys { instances, own }
         };
-        let made = self.made.keys(&order.containers, true, make);
-        let own = made.iter().flat_map(|keys| &keys.own);
+        self.made.update(&order.containers, true, make);
+        let own = self.made.all().iter().flat_map(|keys| &keys.own);
         let wanted = own.map(|own| (own.key.as_str(), own.value.as_str())).collect();
         let kept = self.keys.keep(lease, &wanted, renew_after).await;
         match (&kept, std::mem::replace(&mut self.is_failing, kept.is_err())) {

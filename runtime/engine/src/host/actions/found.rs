@@ -1,6 +1,5 @@
 //! Waiting after a start: whoever has asked for it looks for the container next, and is to find it.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -18,14 +17,12 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
 /// Whether others find a container as it is now, or nobody can say when they will.
 fn is_settled(told: &Confirmed, container: &Registration) -> bool {
-    let is_it = |found: &Arc<Registration>| {
-        found.container_id == container.container_id
-            && found.is_found()
-            && found.endpoints == container.endpoints
-    };
+    let is_it = |found: &Registration| found.is_found() && found.endpoints == container.endpoints;
     told.as_ref().is_none_or(|told| {
         let is_vain = told.is_away || told.was_waited_upon.load(Ordering::Relaxed);
-        is_vain || told.registrations.iter().any(is_it)
+        let all = &told.registrations;
+        let place = all.binary_search_by_key(&&container.container_id, |found| &found.container_id);
+        is_vain || place.is_ok_and(|place| is_it(&all[place]))
     })
 }
 
@@ -60,6 +57,8 @@ impl Actions {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::model::registration::DealtWith;
 
