@@ -72,11 +72,11 @@ fn no_file_has_a_name_without_meaning() {
 }
 
 #[test]
-fn unsafe_code_stands_in_one_file() {
+fn unsafe_code_stands_in_one_module() {
     let mut findings = Vec::new();
     for path in rust_files() {
         let text = read(&path);
-        let allowed = path == Path::new("runtime/exec/src/sys.rs");
+        let allowed = path.with_extension("").starts_with("runtime/exec/src/sys");
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             let word = ["unsafe ", "unsafe{"]
@@ -87,7 +87,7 @@ fn unsafe_code_stands_in_one_file() {
             }
         }
     }
-    expect_none("unsafe code outside runtime/exec/src/sys.rs", &findings);
+    expect_none("unsafe code outside the module runtime/exec/src/sys", &findings);
 }
 
 #[test]

@@ -11,8 +11,8 @@ use rustix::net::{
 };
 use rustix::process::Pid;
 
-/// The most descriptors of one message: root, plan, network and users.
-const MAX_DESCRIPTORS: usize = 4;
+/// The most descriptors of one message: gate, plan, root, network and users.
+const MAX_DESCRIPTORS: usize = 5;
 
 /// Sends one message.
 pub(crate) fn send(

@@ -10,7 +10,7 @@ mod usage;
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::Write;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -38,8 +38,8 @@ const HANDED_DOWN: &str = "cgroup.subtree_control";
 /// What host steps hold that is no file of the kernel's.
 #[derive(Debug, Default)]
 pub(crate) struct HostResources {
-    pub(crate) network: Option<OwnedFd>,
-    pub(crate) users: Option<OwnedFd>,
+    /// It may still lack its interface.
+    pub(crate) network: Option<NewNetwork>,
     pub(crate) ports: Vec<Reservation>,
     pub(crate) names: Option<NameSockets>,
     pub(crate) services: Vec<ServiceSocket>,
@@ -97,7 +97,7 @@ pub(crate) fn carry_out(
 }
 
 /// The place that a step makes a network for, none for a network without one.
-fn network_of(step: &HostStep) -> Option<Option<&Endpoint>> {
+pub(crate) fn network_of(step: &HostStep) -> Option<Option<&Endpoint>> {
     if let HostStep::Network { endpoint } = step {
         Some(Some(endpoint))
     } else {
@@ -149,11 +149,15 @@ fn carry_out_one(
             Ok(())
         }
         HostStep::Network { .. } | HostStep::LonelyNetwork => {
-            let new = network.take().map(NewNetwork::finish).transpose()?;
-            (made.network, made.users) = new.map_or((None, None), |new| (Some(new.network), new.users));
-            Ok(())
+            made.network = network.take();
+            Ok(made
+                .network
+                .as_mut()
+                .map_or(Ok(()), NewNetwork::wait_for_namespaces)?)
         }
         HostStep::Join { endpoint } => {
+            // The first interface comes first.
+            made.network.as_mut().map_or(Ok(()), NewNetwork::finish)?;
             netlink::join(namespace(made)?, endpoint)?;
             Ok(())
         }
@@ -175,7 +179,8 @@ fn namespace(made: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
         doing: "joining a network before one was made".to_owned(),
         source: std::io::ErrorKind::NotFound.into(),
     };
-    made.network.as_ref().map(AsFd::as_fd).ok_or_else(missing)
+    let namespaces = made.network.as_ref().and_then(NewNetwork::namespaces);
+    Ok(namespaces.ok_or_else(missing)?.network.as_fd())
 }
 
 /// Reserves the port of a step that says so.

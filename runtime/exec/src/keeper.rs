@@ -3,6 +3,7 @@
 mod client;
 mod container;
 mod daemon;
+mod descriptors;
 mod input;
 mod log_file;
 mod orphans;
@@ -73,6 +74,7 @@ struct Keeper {
     /// What is being read, for all streams in turn.
     buffer: Vec<u8>,
     open_files: (u64, u64),
+    child_stack: sys::ChildStack,
 }
 
 /// Runs as the keeper: standard input is the socket it listens on. Ends when the daemon says so, or when it is gone and
@@ -130,6 +132,7 @@ fn set_up() -> Result<Keeper, Errno> {
         ending: false,
         buffer: vec![0; CHUNK],
         open_files,
+        child_stack: sys::ChildStack::new()?,
     })
 }
 

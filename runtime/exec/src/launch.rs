@@ -48,7 +48,7 @@ use crate::protocol::{Ask, Ended, Failure, Known, MAX_ID, Response};
 use crate::published_ports::PublishedPorts;
 use crate::root::Root;
 use crate::service_sockets::ServiceSocket;
-use crate::{nft, rollback};
+use crate::{nft, reexec, rollback};
 use connection::Connection;
 use keeper_process::KeeperProcess;
 use upkeep::Bridges;
@@ -295,15 +295,16 @@ impl Launcher {
             });
         }
         let HostResources {
-            network,
-            users,
+            mut network,
             ports,
             names,
             services,
         } = self.prepare_host(plan, network)?;
         self.forget_old_flows(rollback::addresses(&plan.host));
-        let started = self.hand_over(plan, Some(&root), network.as_ref(), users.as_ref(), deadline);
-        drop((network, users));
+        let started = self.hand_over(plan, Some(&root), network.as_mut(), deadline);
+        // A stage whose gate stayed shut does not know why.
+        let started = finish(network.as_mut(), plan).and(started);
+        drop(network);
         drop(root);
         if let Ok(started) = &started {
             let endpoints = rollback::endpoints(&plan.host).cloned().collect();
@@ -353,7 +354,7 @@ impl Launcher {
     /// The step that failed, by name, and why; [`ExecError::NotRunning`] without a running container.
     pub fn add(&self, plan: &Plan) -> Result<Started, LaunchError> {
         checked(&plan.id)?;
-        self.hand_over(plan, None, None, None, None)
+        self.hand_over(plan, None, None, None)
     }
 
     fn undo(&self, plan: &Plan, count: usize) {
@@ -367,19 +368,26 @@ impl Launcher {
         &self,
         plan: &Plan,
         root: Option<&Root>,
-        network: Option<&OwnedFd>,
-        users: Option<&OwnedFd>,
+        mut network: Option<&mut NewNetwork>,
         deadline: Option<Duration>,
     ) -> Result<Started, LaunchError> {
         let written = written(plan)?;
-        let mut descriptors = vec![written.as_fd()];
-        descriptors.extend(root.map(Root::as_fd));
-        descriptors.extend(network.map(AsFd::as_fd));
-        descriptors.extend(users.map(AsFd::as_fd));
         let connection = self.connection()?;
+        if !connection.knows.gates || reexec::is_traced(plan) {
+            finish(network.as_deref_mut(), plan)?;
+        }
+        let gate = network.as_deref().and_then(NewNetwork::gate);
+        let mut descriptors = Vec::from_iter(gate);
+        descriptors.push(written.as_fd());
+        descriptors.extend(root.map(Root::as_fd));
+        if let Some(namespaces) = network.as_deref().and_then(NewNetwork::namespaces) {
+            descriptors.push(namespaces.network.as_fd());
+            descriptors.extend(namespaces.users.as_ref().map(AsFd::as_fd));
+        }
         let ask = match deadline {
+            _ if gate.is_some() => Ask::StartGated { deadline },
             None => Ask::Start,
-            Some(deadline) if connection.keeps_deadlines => Ask::StartUntil { deadline },
+            Some(deadline) if connection.knows.deadlines => Ask::StartUntil { deadline },
             Some(_) => return Err(ExecError::KeeperWithoutDeadlines.into()),
         };
         connection.expect(&plan.id);
@@ -416,7 +424,7 @@ impl Launcher {
     /// When the keeper cannot be reached.
     pub fn postpone(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
         let (id, connection) = (checked(id)?, self.connection()?);
-        if !connection.keeps_deadlines {
+        if !connection.knows.deadlines {
             return Ok(());
         }
         connection.send(Ask::Postpone { id, deadline })
@@ -586,6 +594,17 @@ impl Drop for Launcher {
     fn drop(&mut self) {
         lock(&self.connection).close();
     }
+}
+
+/// Waits until a network has its interface.
+fn finish(network: Option<&mut NewNetwork>, plan: &Plan) -> Result<(), LaunchError> {
+    network.map_or(Ok(()), NewNetwork::finish).map_err(|error| {
+        let step = plan.host.iter().find(|step| host::network_of(step).is_some());
+        LaunchError::Host {
+            step: step.map(ToString::to_string).unwrap_or_default(),
+            source: error.into(),
+        }
+    })
 }
 
 fn pass_on(queue: &Receiver<Report>, mut on_report: impl FnMut(Report)) {

@@ -19,6 +19,7 @@ mod users;
 // Host steps and their reverse.
 mod conntrack;
 mod dns_sockets;
+mod gate;
 mod host;
 pub mod netlink;
 pub mod nft;

@@ -374,7 +374,7 @@ pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Re
 /// # Errors
 /// When the bridge is not there or the kernel refuses; nothing is left behind then.
 pub fn connect(endpoint: &Endpoint) -> Result<OwnedFd, NetworkError> {
-    inside::apart(|| furnish(Some(endpoint), None))
+    inside::apart(|| furnish(Some(endpoint), None, |_| ()))
 }
 
 /// Bridged packets pass the translation too: one that returns to its sender leaves by the port it came from.
@@ -417,11 +417,15 @@ fn add_port(
 
 /// Makes a network namespace, or takes one that is new, with `lo` and, with an endpoint, an interface that is a port of its
 /// bridge with its address and the default route. The calling thread stays in it, so it must be one that ends then: no other
-/// thread of the process ever leaves the host's.
+/// thread of the process ever leaves the host's. `lend` gets the namespace as soon as it has `lo`.
 ///
 /// # Errors
 /// When the bridge is not there or the kernel refuses; nothing is left behind then.
-pub(crate) fn furnish(endpoint: Option<&Endpoint>, new: Option<OwnedFd>) -> Result<OwnedFd, NetworkError> {
+pub(crate) fn furnish(
+    endpoint: Option<&Endpoint>,
+    new: Option<OwnedFd>,
+    lend: impl FnOnce(BorrowedFd<'_>),
+) -> Result<OwnedFd, NetworkError> {
     // A socket stays in the namespace that it was opened in.
     let place = endpoint.map(inside::ContainerEnd::on_host).transpose()?;
     let namespace = match new {
@@ -432,6 +436,7 @@ pub(crate) fn furnish(endpoint: Option<&Endpoint>, new: Option<OwnedFd>) -> Resu
         None => make()?,
     };
     quieten()?;
+    lend(namespace.as_fd());
     if let Some(place) = place {
         place.plug(namespace.as_fd())?;
     }

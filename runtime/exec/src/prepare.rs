@@ -39,6 +39,8 @@ const MAX_GROUPS: usize = 65_536;
 pub(crate) struct Prepared {
     /// The detached root file system; none for a process that enters a container.
     pub(crate) root: Option<OwnedFd>,
+    /// See [`crate::gate`].
+    pub(crate) gate: Option<OwnedFd>,
     pub(crate) steps: Vec<PreparedStep>,
 }
 
@@ -49,6 +51,12 @@ impl Prepared {
             matches!(step, PreparedStep::BeBorn)
                 || matches!(step, PreparedStep::EnterUsers { namespaces, .. } if namespaces.with_processes())
         })
+    }
+
+    /// All that it holds open.
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = &OwnedFd> {
+        let of_steps = self.steps.iter().filter_map(PreparedStep::descriptor);
+        self.root.iter().chain(&self.gate).chain(of_steps)
     }
 }
 
@@ -151,6 +159,56 @@ pub(crate) enum PreparedStep {
     },
 }
 
+impl PreparedStep {
+    fn descriptor(&self) -> Option<&OwnedFd> {
+        match self {
+            Self::EnterContainer { process: fd, .. }
+            | Self::EnterUsers {
+                users: UserNamespace::Namespace(fd) | UserNamespace::Process(fd),
+                ..
+            }
+            | Self::Share(Some((_, fd)))
+            | Self::EnterNetwork(fd)
+            | Self::JoinCgroup(fd)
+            | Self::Bind(Bind { source: fd, .. }) => Some(fd),
+            Self::Share(None)
+            | Self::SharedProcesses(_)
+            | Self::SharedMemory(_)
+            | Self::UnshareCgroup
+            | Self::PrivateMounts
+            | Self::AttachRoot
+            | Self::Mount(_)
+            | Self::MakeDirectory { .. }
+            | Self::MakeNode { .. }
+            | Self::Symlink { .. }
+            | Self::PivotRoot
+            | Self::ReadonlyRoot
+            | Self::NullInput
+            | Self::Terminal { .. }
+            | Self::Hostname(_)
+            | Self::Domainname(_)
+            | Self::Sysctl { .. }
+            | Self::ReadonlyPath(_)
+            | Self::MaskPath { .. }
+            | Self::SessionKeyring(_)
+            | Self::Rlimit { .. }
+            | Self::OomScoreAdj(_)
+            | Self::Umask(_)
+            | Self::WorkingDirectory { .. }
+            | Self::Attributes(_)
+            | Self::FileLabel { .. }
+            | Self::OwnStreams(_)
+            | Self::NoNewPrivileges
+            | Self::Seccomp(_)
+            | Self::DropBounding(_)
+            | Self::Credentials { .. }
+            | Self::Capabilities { .. }
+            | Self::BeBorn
+            | Self::Exec { .. } => None,
+        }
+    }
+}
+
 /// How a user namespace is named.
 #[derive(Debug)]
 pub(crate) enum UserNamespace {
@@ -206,6 +264,7 @@ pub(crate) fn prepare(plan: &Plan, mut given: PlanInputs) -> Result<Prepared, Re
     }
     Ok(Prepared {
         root: given.root,
+        gate: given.gate,
         steps,
     })
 }
@@ -220,6 +279,7 @@ pub(crate) fn own_namespaces(plan: &Plan) -> Namespaces {
 /// What comes with a plan.
 #[derive(Debug, Default)]
 pub(crate) struct PlanInputs {
+    pub(crate) gate: Option<OwnedFd>,
     pub(crate) root: Option<OwnedFd>,
     pub(crate) network: Option<OwnedFd>,
     /// A process of the container that is entered.

@@ -34,6 +34,9 @@ pub(crate) enum Ask {
         /// The daemon knows [`Message::KeepsDeadlines`]; earlier ones of protocol 2 do not say so.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         deadlines: bool,
+        /// The same for [`Message::KnowsGates`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        gates: bool,
     },
     /// With descriptors: the plan, the root unless the plan enters a container, and the network namespace if there is
     /// one, and the user namespace that it belongs to.
@@ -41,6 +44,10 @@ pub(crate) enum Ask {
     /// The same for a container that is killed at this time since the boot.
     StartUntil {
         deadline: Duration,
+    },
+    /// Either, with a [`crate::gate`] before the other descriptors.
+    StartGated {
+        deadline: Option<Duration>,
     },
     /// Gives such a container more time; all time without a deadline.
     Postpone {
@@ -89,6 +96,8 @@ pub(crate) enum Message {
     Known(Known),
     /// Part of the greeting: the keeper knows [`Ask::StartUntil`] and [`Ask::Postpone`]. An earlier one would hang up on them.
     KeepsDeadlines,
+    /// The same for [`Ask::StartGated`].
+    KnowsGates,
     Exited {
         id: String,
         exit: Ended,

@@ -78,6 +78,10 @@ impl Reexec {
         })
     }
 
+    pub(crate) fn descriptors(&self) -> &[OwnedFd] {
+        &self.descriptors
+    }
+
     /// Runs in the new process instead of [`stage::run`].
     pub(crate) fn run(&self, launch: &Launch) {
         let errno = match self.arrange(launch) {
@@ -166,6 +170,7 @@ fn given(plan: &Plan) -> Result<PlanInputs, Errno> {
         number.map(own).transpose()
     };
     let mut given = PlanInputs {
+        gate: None,
         root: next(plan.enters().is_none())?,
         network: next(plan.stage.contains(&StageStep::EnterNetwork))?,
         container: next(plan.enters().is_some())?,
@@ -192,6 +197,7 @@ mod tests {
     fn there_is_a_number_for_everything_that_is_given() {
         let file = || OwnedFd::from(std::fs::File::open("/dev/null").unwrap());
         let given = PlanInputs {
+            gate: None,
             root: Some(file()),
             network: Some(file()),
             container: Some(file()),

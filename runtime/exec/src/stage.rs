@@ -12,6 +12,7 @@ use rustix::mount::{MountAttrFlags, OpenTreeFlags};
 use rustix::process::Signal;
 use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType};
 
+use crate::gate;
 use crate::pidns_fork::PidNamespaceFork;
 use crate::prepare::{Prepared, PreparedStep, UserNamespace};
 use crate::protocol::{READY, encode_fault};
@@ -60,6 +61,17 @@ pub(crate) struct Launch {
     pub(crate) open_files: (u64, u64),
     /// The stage begins as the program anew, not with the keeper's memory.
     pub(crate) anew: Option<Reexec>,
+}
+
+impl Launch {
+    /// The highest descriptor that the stage needs.
+    pub(crate) fn last_descriptor(&self) -> RawFd {
+        let streams = [&self.stdin, &self.stdout, &self.stderr].into_iter().flatten();
+        let anew = self.anew.iter().flat_map(Reexec::descriptors);
+        let all = streams.chain([&self.report]).chain(anew);
+        let numbers = all.chain(self.prepared.descriptors()).map(AsRawFd::as_raw_fd);
+        numbers.fold(REPORT, RawFd::max)
+    }
 }
 
 /// What the steps share.
@@ -159,7 +171,15 @@ fn run_steps(prepared: &Prepared) -> (u32, Errno) {
         alone: false,
     };
     let mut number = 0;
+    let mut gate = prepared.gate.as_ref();
     for step in &prepared.steps {
+        // A sysctl may be about the interface.
+        let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || gives_up_rights(step);
+        if let Some(gate) = gate.take_if(|_| needs_network)
+            && let Err(errno) = gate::pass(gate.as_fd())
+        {
+            return (number, errno);
+        }
         if !stage.alone
             && gives_up_rights(step)
             && let Err(errno) = stage.let_go()

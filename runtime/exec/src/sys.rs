@@ -2,6 +2,8 @@
 
 #![allow(unsafe_code)]
 
+mod fork;
+
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -12,14 +14,13 @@ use rustix::event::Timespec;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
+pub(crate) use fork::{ChildStack, Fork};
+
 /// The highest signal number of Linux.
 const LAST_SIGNAL: c_int = 64;
 
 /// `sizeof(sigset_t)` as the kernel sees it.
 const SIGNAL_SET_BYTES: usize = 8;
-
-/// `CLONE_INTO_CGROUP`, which libc cuts to 32 bits.
-const INTO_CGROUP: u64 = 1 << 33;
 
 /// Room for two system calls, many times over.
 const HOLDER_STACK: usize = 64 * 1024;
@@ -102,44 +103,6 @@ impl Namespaces {
         };
         Self(self.0 & !(flag as u64))
     }
-}
-
-/// Forks: `child` runs in the new process and never comes back. The caller has one thread, so the copy of its memory is
-/// consistent; the file descriptor tells of the child's end.
-pub(crate) fn clone_process(
-    namespaces: Namespaces,
-    cgroup: Option<BorrowedFd<'_>>,
-    child: &dyn Fn(),
-) -> Result<(Pid, OwnedFd), Errno> {
-    #[allow(clippy::cast_sign_loss, reason = "flags and small numbers")]
-    const FLAGS: u64 = libc::CLONE_PIDFD as u64;
-    #[allow(clippy::cast_sign_loss, reason = "a signal number")]
-    const SIGNAL: u64 = libc::SIGCHLD as u64;
-    let mut pidfd: c_int = -1;
-    // SAFETY: all fields are numbers, for which zero is a valid value.
-    let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
-    arguments.flags = namespaces.0 | FLAGS;
-    arguments.pidfd = ptr::from_mut(&mut pidfd).expose_provenance() as u64;
-    arguments.exit_signal = SIGNAL;
-    if let Some(cgroup) = cgroup {
-        arguments.flags |= INTO_CGROUP;
-        arguments.cgroup = u64::try_from(cgroup.as_raw_fd()).map_err(|_| Errno::BADF)?;
-    }
-    // SAFETY: the arguments live until the call returns, and without CLONE_VM the child has its own copy of this stack.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_clone3,
-            ptr::from_ref(&arguments),
-            size_of::<libc::clone_args>(),
-        )
-    };
-    if check(result)? == 0 {
-        run_child(child);
-    }
-    let pid = i32::try_from(result).ok().and_then(Pid::from_raw);
-    // SAFETY: the kernel has put a new descriptor here, which nobody else knows.
-    let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
-    Ok((pid.ok_or(Errno::INVAL)?, pidfd))
 }
 
 /// A process that is nothing but the holder of its namespaces: it waits to be ended, which dropping this does. It shares
@@ -247,13 +210,6 @@ pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
     }
     let pid = i32::try_from(result).ok().and_then(Pid::from_raw);
     pid.map(Forked::Old).ok_or(Errno::INVAL)
-}
-
-/// A panic must not unwind into the copy of the parent: leaving an `extern "C"` function that way aborts.
-#[allow(improper_ctypes_definitions, reason = "only called from here")]
-extern "C" fn run_child(child: &dyn Fn()) -> ! {
-    child();
-    exit_now(STAGE_FAILED)
 }
 
 /// Ends the process without running anything else.

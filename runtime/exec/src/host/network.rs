@@ -1,48 +1,51 @@
 //! The network of a container in the making: the kernel takes its time for it, so it is made beside everything else.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
 use berth_plan::{Endpoint, IdMap};
 
 use crate::netlink::{self, NetworkError};
-use crate::users;
+use crate::{gate, users};
 
 /// What a container is born into.
 #[derive(Debug)]
-pub(super) struct NewNamespaces {
-    pub(super) network: OwnedFd,
-    pub(super) users: Option<OwnedFd>,
+pub(crate) struct NewNamespaces {
+    pub(crate) network: OwnedFd,
+    pub(crate) users: Option<OwnedFd>,
+    /// Opens when the network has its interface.
+    gate: OwnedFd,
 }
 
-type Worker = io::Result<JoinHandle<Result<NewNamespaces, NetworkError>>>;
+type Worker = io::Result<JoinHandle<Result<(), NetworkError>>>;
 
 /// A network namespace that is being made, with a place on a bridge or with `lo` only. It is held by this process alone, so
-/// that nothing of it outlives a crash; if it is dropped, it is taken away.
+/// that nothing of it outlives a crash; if it is dropped before it is finished, it is taken away.
 #[derive(Debug)]
 pub struct NewNetwork {
     endpoint: Option<Endpoint>,
     users: Option<IdMap>,
     worker: Option<Worker>,
+    /// They come before the network has its interface.
+    coming: Receiver<io::Result<NewNamespaces>>,
+    namespaces: Option<NewNamespaces>,
 }
 
 impl NewNetwork {
     /// Begins to make one. With users it belongs to a user namespace, which is made first.
     #[must_use]
     pub fn begin(endpoint: Option<Endpoint>, users: Option<IdMap>) -> Self {
+        let (sender, coming) = sync_channel(1);
         let wanted = endpoint.clone();
-        let work = move || {
-            let made = users.map(users::make_with_network).transpose()?;
-            let (users, owned) = made.map(|made| (made.users, made.network)).unzip();
-            let network = netlink::furnish(wanted.as_ref(), owned)?;
-            Ok(NewNamespaces { network, users })
-        };
         let builder = thread::Builder::new().name("namespace".to_owned());
         Self {
             endpoint,
             users,
-            worker: Some(builder.spawn(work)),
+            worker: Some(builder.spawn(move || make(wanted.as_ref(), users, &sender))),
+            coming,
+            namespaces: None,
         }
     }
 
@@ -51,18 +54,61 @@ impl NewNetwork {
         self.endpoint.as_ref() == endpoint && self.users == users
     }
 
-    /// Waits for it.
+    /// Waits until its namespaces are there.
     ///
     /// # Errors
     /// When the kernel refused; nothing is left behind then.
-    pub(super) fn finish(mut self) -> Result<NewNamespaces, NetworkError> {
-        let missing = || Err(io::ErrorKind::NotFound.into());
-        outcome(self.worker.take().unwrap_or_else(missing))
+    pub(super) fn wait_for_namespaces(&mut self) -> Result<(), NetworkError> {
+        match self.coming.recv() {
+            Ok(namespaces) => self.namespaces = Some(namespaces.map_err(failed())?),
+            // The thread has failed before.
+            Err(_) => self.finish()?,
+        }
+        Ok(())
+    }
+
+    /// None before [`NewNetwork::wait_for_namespaces`].
+    pub(crate) fn namespaces(&self) -> Option<&NewNamespaces> {
+        self.namespaces.as_ref()
+    }
+
+    /// What a stage has to wait at; none once it is finished.
+    pub(crate) fn gate(&self) -> Option<BorrowedFd<'_>> {
+        self.worker.as_ref()?;
+        Some(self.namespaces.as_ref()?.gate.as_fd())
+    }
+
+    /// Waits until it has its interface.
+    ///
+    /// # Errors
+    /// When the kernel refused; what was made goes with the namespace then.
+    pub(crate) fn finish(&mut self) -> Result<(), NetworkError> {
+        self.worker.take().map_or(Ok(()), outcome)
     }
 }
 
-fn outcome(worker: Worker) -> Result<NewNamespaces, NetworkError> {
-    let failed = || NetworkError::kernel("working in a network namespace");
+fn make(
+    endpoint: Option<&Endpoint>,
+    users: Option<IdMap>,
+    sender: &SyncSender<io::Result<NewNamespaces>>,
+) -> Result<(), NetworkError> {
+    let (gate, opener) = gate::new().map_err(|errno| failed()(errno.into()))?;
+    let made = users.map(users::make_with_network).transpose()?;
+    let (users, owned) = made.map(|made| (made.users, made.network)).unzip();
+    netlink::furnish(endpoint, owned, |network| {
+        let network = network.try_clone_to_owned();
+        // The receiver outlives this thread.
+        drop(sender.send(network.map(|network| NewNamespaces { network, users, gate })));
+    })?;
+    opener.open();
+    Ok(())
+}
+
+fn failed() -> impl FnOnce(io::Error) -> NetworkError {
+    NetworkError::kernel("working in a network namespace")
+}
+
+fn outcome(worker: Worker) -> Result<(), NetworkError> {
     let outcome = worker.map_err(failed())?.join();
     outcome.unwrap_or_else(|_| Err(failed()(io::Error::other("the thread panicked"))))
 }
@@ -70,10 +116,9 @@ fn outcome(worker: Worker) -> Result<NewNamespaces, NetworkError> {
 impl Drop for NewNetwork {
     fn drop(&mut self) {
         let made = self.worker.take().map(outcome);
-        let (Some(Ok(namespaces)), Some(endpoint)) = (made, &self.endpoint) else {
+        let (Some(Ok(())), Some(endpoint)) = (made, &self.endpoint) else {
             return;
         };
-        drop(namespaces);
         // Its address may be somebody else's soon.
         if let Err(error) = netlink::disconnect(&endpoint.host_interface) {
             tracing::error!(interface = endpoint.host_interface, %error, "an unused network interface could not be removed");

@@ -10,6 +10,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 
 use super::Keeper;
 use super::container::{Container, Phase};
+use super::descriptors::lasting;
 use super::poller::{Source, Token};
 use crate::log::{Stream, frame_header};
 
@@ -92,6 +93,7 @@ impl Keeper {
             SocketFlags::CLOEXEC,
             None,
         )?;
+        let ours = lasting(ours);
         let number = self.next_client;
         self.next_client += 1;
         let token = self

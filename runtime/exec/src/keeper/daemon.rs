@@ -88,10 +88,21 @@ impl Keeper {
         let Request { number, ask } = request;
         let greeted = self.daemon.as_ref().is_some_and(|daemon| daemon.greeted);
         match ask {
-            Ask::Hello { version, deadlines } => self.greet(number, version, deadlines),
+            Ask::Hello {
+                version,
+                deadlines,
+                gates,
+            } => {
+                let additions = [
+                    deadlines.then_some(Message::KeepsDeadlines),
+                    gates.then_some(Message::KnowsGates),
+                ];
+                self.greet(number, version, additions.into_iter().flatten());
+            }
             _ if !greeted => self.lose_daemon(),
-            Ask::Start => self.start(number, descriptors, None),
-            Ask::StartUntil { deadline } => self.start(number, descriptors, Some(deadline)),
+            Ask::Start => self.start(number, descriptors, false, None),
+            Ask::StartUntil { deadline } => self.start(number, descriptors, false, Some(deadline)),
+            Ask::StartGated { deadline } => self.start(number, descriptors, true, deadline),
             Ask::Postpone { id, deadline } => {
                 if let Some(container) = self.containers.get_mut(&id) {
                     container.postpone(deadline);
@@ -142,11 +153,9 @@ impl Keeper {
         }
     }
 
-    fn greet(&mut self, number: u64, version: u32, deadlines: bool) {
+    fn greet(&mut self, number: u64, version: u32, additions: impl Iterator<Item = Message>) {
         if version == VERSION {
-            if deadlines {
-                self.notify_daemon(&Message::KeepsDeadlines);
-            }
+            additions.for_each(|addition| self.notify_daemon(&addition));
             for known in self.known() {
                 self.notify_daemon(&Message::Known(known));
             }

@@ -11,6 +11,7 @@ use berth_plan::LogLimit;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
+use super::descriptors::lasting;
 use crate::log::{LineCount, Lines, Stream, ends, rfc3339};
 
 /// The permission bits of a new log.
@@ -224,7 +225,8 @@ fn open(path: &Path) -> std::io::Result<File> {
     options.read(true).append(true).create(true).mode(MODE);
     // What is no file must not hold all others up.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
-    options.custom_flags(flags.bits().cast_signed()).open(path)
+    let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
+    Ok(lasting(file.into()).into())
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {

@@ -14,6 +14,7 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, waitid};
 
 use super::container::{Container, Input, Output, Phase, Watched};
+use super::descriptors::lasting;
 use super::log_file::LogFile;
 use super::poller::{Poller, Source};
 use super::{Keeper, since_boot};
@@ -23,7 +24,7 @@ use crate::prepare::{PlanInputs, Prepared, Refusal, own_namespaces, prepare};
 use crate::protocol::{Failure, KeeperStep, MAX_ID, MAX_SAID, Response, StageMessage, decode_stage_message};
 use crate::reexec::{self, Reexec};
 use crate::stage::{self, Launch};
-use crate::sys::{self, Namespaces};
+use crate::sys::{Fork, Namespaces};
 
 /// The longest plan that is read, in bytes: some thousand environment variables. A longer one is refused.
 const MAX_PLAN: u64 = 8 * 1024 * 1024;
@@ -38,8 +39,14 @@ const MESSAGES: usize = 32;
 pub(crate) const START_DEADLINE: Duration = Duration::from_secs(30);
 
 impl Keeper {
-    pub(super) fn start(&mut self, number: u64, descriptors: Vec<OwnedFd>, deadline: Option<Duration>) {
-        let result = read_plan(descriptors).and_then(|start| self.launch(number, start, deadline));
+    pub(super) fn start(
+        &mut self,
+        number: u64,
+        descriptors: Vec<OwnedFd>,
+        is_gated: bool,
+        deadline: Option<Duration>,
+    ) {
+        let result = read_plan(descriptors, is_gated).and_then(|start| self.launch(number, start, deadline));
         if let Err(failure) = result {
             self.answer(number, Response::Failed(failure));
         }
@@ -74,6 +81,9 @@ impl Keeper {
         }
         for (kind, other) in reexec::joined(&plan) {
             given.joined.push((kind, self.process_of(other)?));
+        }
+        if given.gate.is_some() && reexec::is_traced(&plan) {
+            return Err(Failure::plan("a stage that begins anew takes no gate"));
         }
         let anew = reexec::is_traced(&plan).then(|| Reexec::new(written.as_fd(), &given, self.open_files));
         let anew = anew
@@ -140,14 +150,18 @@ impl Keeper {
             open_files: self.open_files,
             anew,
         };
-        let cgroup = born_in.as_ref().map(AsFd::as_fd);
-        let child = || stage::run(&launch);
-        let made = sys::clone_process(namespaces, cgroup, &child);
-        let (pid, pidfd) = made.map_err(failed(KeeperStep::Clone))?;
+        let fork = Fork {
+            namespaces,
+            cgroup: born_in.as_ref().map(AsFd::as_fd),
+            last_descriptor: launch.last_descriptor(),
+            child: &|| stage::run(&launch),
+        };
+        let made = fork.run(&mut self.child_stack);
+        let pid = made.map_err(failed(KeeperStep::Clone))?;
         // The other ends are the stage's alone from here on.
         drop(launch);
         let process = SpawnedProcess {
-            pidfd,
+            pid,
             report,
             streams: ours,
         };
@@ -287,7 +301,7 @@ impl Keeper {
         if container.stdin != Stdin::Null {
             container.input = Some(new_input(copy()?, container.stdin));
         }
-        container.terminal = Some(master);
+        container.terminal = Some(lasting(master));
         self.listen_to_clients(id);
         Ok(())
     }
@@ -365,7 +379,7 @@ struct KeeperStreams {
 
 /// A process as it was born, with the keeper's ends of everything.
 struct SpawnedProcess {
-    pidfd: OwnedFd,
+    pid: Pid,
     report: OwnedFd,
     streams: KeeperStreams,
 }
@@ -388,8 +402,9 @@ impl SpawnedProcess {
             ],
             None => [None, None],
         };
+        let pidfd = pidfd_open(self.pid, PidfdFlags::empty())?;
         Ok(WatchedProcess {
-            process: watch(poller, self.pidfd, Source::Process(id()))?,
+            process: watch(poller, pidfd, Source::Process(id()))?,
             report: watch(poller, self.report, Source::Report(id()))?,
             input: self.streams.input,
             outputs,
@@ -400,7 +415,7 @@ impl SpawnedProcess {
 fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
     Input {
         pipe: Watched {
-            fd: pipe,
+            fd: lasting(pipe),
             token: None,
         },
         kind,
@@ -453,8 +468,9 @@ struct Start {
     given: PlanInputs,
 }
 
-fn read_plan(descriptors: Vec<OwnedFd>) -> Result<Start, Failure> {
+fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<Start, Failure> {
     let mut descriptors = descriptors.into_iter();
+    let gate = is_gated.then(|| descriptors.next()).flatten();
     let Some(written) = descriptors.next() else {
         return Err(Failure::plan("the plan is missing"));
     };
@@ -462,6 +478,7 @@ fn read_plan(descriptors: Vec<OwnedFd>) -> Result<Start, Failure> {
         plan: parse_plan(written.try_clone().map_err(copy_failed)?)?,
         written,
         given: PlanInputs {
+            gate,
             root: descriptors.next(),
             network: descriptors.next(),
             users: descriptors.next(),
@@ -539,6 +556,7 @@ fn input_pipe(kind: Stdin) -> Result<(Option<OwnedFd>, Option<OwnedFd>), Errno> 
 }
 
 fn watch(poller: &mut Poller, fd: OwnedFd, source: Source) -> Result<Watched, Errno> {
+    let fd = lasting(fd);
     let token = poller.watch(fd.as_fd(), source, EventFlags::IN)?;
     Ok(Watched {
         fd,

@@ -30,6 +30,13 @@ const UNSEEN: i32 = 255;
 
 type ResponseWithDescriptor = (Response, Option<OwnedFd>);
 
+/// What a keeper knows beyond the first form of its protocol.
+#[derive(Debug, Default)]
+pub(super) struct Additions {
+    pub(super) deadlines: bool,
+    pub(super) gates: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Connection {
     socket: OwnedFd,
@@ -37,7 +44,7 @@ pub(super) struct Connection {
     lost: AtomicBool,
     replaced: AtomicBool,
     closed: AtomicBool,
-    pub(super) keeps_deadlines: bool,
+    pub(super) knows: Additions,
     /// Who waits for which answer. One slot each, so the reader never waits for them.
     pending: Mutex<BTreeMap<u64, SyncSender<ResponseWithDescriptor>>>,
     /// Containers whose end is still to be reported.
@@ -61,10 +68,11 @@ impl Connection {
             Ask::Hello {
                 version: VERSION,
                 deadlines: true,
+                gates: true,
             },
             &[],
         )?;
-        let (known, keeps_deadlines) = hear(&socket)?;
+        let (known, knows) = hear(&socket)?;
         set_socket_timeout(&socket, Timeout::Recv, None).map_err(failed())?;
         let running = known.iter().filter(|known| known.exit.is_none());
         let (end, ended) = sync_channel(0);
@@ -74,7 +82,7 @@ impl Connection {
             lost: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            keeps_deadlines,
+            knows,
             pending: Mutex::new(BTreeMap::new()),
             running: Mutex::new(running.map(|known| known.id.clone()).collect()),
             ended: Mutex::new(ended),
@@ -192,7 +200,7 @@ impl Connection {
                 });
             }
             Message::Replaced => self.replaced.store(true, Ordering::Release),
-            Message::Known(_) | Message::KeepsDeadlines => {}
+            Message::Known(_) | Message::KeepsDeadlines | Message::KnowsGates => {}
         }
     }
 
@@ -223,10 +231,10 @@ fn send(socket: &OwnedFd, number: u64, ask: Ask, descriptors: &[BorrowedFd<'_>])
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
 }
 
-/// What the keeper says to a greeting: its containers, and whether it keeps deadlines.
-fn hear(socket: &OwnedFd) -> Result<(Vec<Known>, bool), ExecError> {
+/// What the keeper says to a greeting: its containers, and what it can do.
+fn hear(socket: &OwnedFd) -> Result<(Vec<Known>, Additions), ExecError> {
     let mut buffer = vec![0; MAX_MESSAGE];
-    let (mut known, mut keeps_deadlines) = (Vec::new(), false);
+    let (mut known, mut knows) = (Vec::new(), Additions::default());
     loop {
         let received = channel::receive(socket.as_fd(), &mut buffer, RecvFlags::empty());
         let (count, _) = received.map_err(|_| ExecError::KeeperGone)?;
@@ -235,11 +243,12 @@ fn hear(socket: &OwnedFd) -> Result<(Vec<Known>, bool), ExecError> {
         }
         match decode(&buffer[..count]) {
             Some(Message::Known(one)) => known.push(one),
-            Some(Message::KeepsDeadlines) => keeps_deadlines = true,
+            Some(Message::KeepsDeadlines) => knows.deadlines = true,
+            Some(Message::KnowsGates) => knows.gates = true,
             Some(Message::Response {
                 answer: Response::Version(VERSION),
                 ..
-            }) => return Ok((known, keeps_deadlines)),
+            }) => return Ok((known, knows)),
             Some(Message::Response {
                 answer: Response::Version(found),
                 ..

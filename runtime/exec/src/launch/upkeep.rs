@@ -123,7 +123,11 @@ impl Launcher {
     fn reconnect(&self, networks: &[NetworkConfig]) -> Result<bool, ExecError> {
         // First: an interface that these have is among those that are read, unless somebody has taken it away.
         let places = self.places.all();
-        let mut wiring = Wiring::read()?;
+        let endpoints = places.iter().flat_map(|(_, plugged)| &plugged.endpoints);
+        let ends = endpoints.flat_map(|endpoint| [&endpoint.bridge, &endpoint.host_interface]);
+        let bridges = networks.iter().map(|network| &network.bridge.name);
+        let names = bridges.chain(ends).map(String::as_str).collect();
+        let mut wiring = Wiring::read(&names)?;
         let mut outcome = Ok(());
         let mut mended = false;
         for network in networks {
@@ -142,15 +146,15 @@ impl Launcher {
             }
         }
         if mended {
-            wiring = Wiring::read()?;
+            wiring = Wiring::read(&names)?;
         }
         let new = std::mem::take(&mut *lock(&self.bridges.new));
-        for (id, plugged) in places {
+        for (id, plugged) in &places {
             for endpoint in &plugged.endpoints {
                 let done = match wiring.port(endpoint) {
                     Port::Loose(port) => wiring.plug(port, endpoint).map_err(ExecError::from),
                     Port::Missing if new.contains(&endpoint.bridge) => {
-                        self.plug_again(&id, &plugged.inside, endpoint)
+                        self.plug_again(id, &plugged.inside, endpoint)
                     }
                     // Whoever takes one container's interface away has a reason.
                     Port::Settled | Port::Missing => continue,

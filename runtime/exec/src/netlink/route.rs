@@ -255,7 +255,15 @@ pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool
     Ok(state.is_none_or(|state| *state == IF_OPER_UP))
 }
 
+/// The ports of all bridges, without their kinds. A list of all interfaces would cost the kernel the square of the number of
+/// containers, 250 ms at 1,000, and no network can change meanwhile.
+pub(crate) fn bridge_ports(socket: &mut Socket) -> io::Result<Vec<Link>> {
+    let answers = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(AF_BRIDGE, 0, 0)))?;
+    Ok(answers.iter().filter_map(read_link).collect())
+}
+
 /// All interfaces.
+#[cfg(test)]
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
     let answers = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(0, 0, 0)))?;
     Ok(answers.iter().filter_map(read_link).collect())

@@ -73,7 +73,7 @@ fn on_a_host(test: impl FnOnce() + Send) {
 
 /// A namespace with nothing but `lo`.
 fn lonely() -> Result<OwnedFd, NetworkError> {
-    inside::apart(|| furnish(None, None))
+    inside::apart(|| furnish(None, None, |_| ()))
 }
 
 /// Runs `work` inside of a container's network.

@@ -1,6 +1,6 @@
 //! What is plugged into what on the host, as it is now, and how containers come back to a bridge that was made anew.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::NetworkError;
 use super::inside::ready_port;
@@ -8,7 +8,7 @@ use super::route::{self, Link, LinkAddress};
 use super::socket::{Family, Socket};
 use super::{BridgeConfig, Endpoint, bridged_packets_are_translated};
 
-/// The host's interfaces at one moment.
+/// Some of the host's interfaces at one moment.
 pub(crate) struct Wiring {
     host: Socket,
     links: BTreeMap<String, Link>,
@@ -27,13 +27,21 @@ pub(crate) enum Port {
 }
 
 impl Wiring {
-    /// Reads all of them.
-    pub(crate) fn read() -> Result<Self, NetworkError> {
+    /// Reads those of these names.
+    pub(crate) fn read(names: &BTreeSet<&str>) -> Result<Self, NetworkError> {
         let failed = || NetworkError::kernel("listing the interfaces of the host");
         let mut host = Socket::open(Family::Route).map_err(failed())?;
-        let links = route::links(&mut host).map_err(failed())?;
+        let ports = route::bridge_ports(&mut host).map_err(failed())?;
+        let mut links: BTreeMap<_, _> = ports.into_iter().map(|link| (link.name.clone(), link)).collect();
+        for name in names {
+            if !links.contains_key(*name)
+                && let Some(link) = route::link(&mut host, name).map_err(failed())?
+            {
+                links.insert(link.name.clone(), link);
+            }
+        }
         Ok(Self {
-            links: links.into_iter().map(|link| (link.name.clone(), link)).collect(),
+            links,
             addresses: route::addresses(&mut host).map_err(failed())?,
             host,
         })

@@ -36,6 +36,7 @@ fn given(plan: &Plan) -> PlanInputs {
     let root = || std::fs::File::open("/").unwrap().into();
     let enters = plan.enters().is_some();
     PlanInputs {
+        gate: None,
         root: (!enters).then(root),
         network: None,
         container: enters.then(root),

@@ -16,13 +16,18 @@ fn deadlines_travel_unchanged() {
     same(Ask::Hello {
         version: VERSION,
         deadlines: true,
+        gates: true,
     });
     same(Ask::StartUntil { deadline });
+    same(Ask::StartGated {
+        deadline: Some(deadline),
+    });
     same(Ask::Postpone {
         id,
         deadline: Some(deadline),
     });
     same(Message::KeepsDeadlines);
+    same(Message::KnowsGates);
 }
 
 #[test]
@@ -178,6 +183,7 @@ fn the_words_of_protocol_2() {
         ask: Ask::Hello {
             version: VERSION,
             deadlines: false,
+            gates: false,
         },
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;

@@ -14,12 +14,13 @@ use berth_plan::{
 };
 
 use crate::added;
+use crate::beside_others;
 use crate::healing;
 use crate::world::{DEADLINE, World, address, leftovers, wait_for};
 
 type Case = fn(&World);
 
-pub(crate) const ALL: [(&str, Case); 29] = [
+pub(crate) const ALL: [(&str, Case); 32] = [
     ("output_reaches_the_log", output_reaches_the_log),
     ("exits", exits),
     ("namespaces_are_its_own", namespaces_are_its_own),
@@ -49,6 +50,18 @@ pub(crate) const ALL: [(&str, Case); 29] = [
     (
         "a_network_that_is_taken_away",
         healing::a_network_that_is_taken_away,
+    ),
+    (
+        "a_stage_waits_for_its_interface",
+        beside_others::a_stage_waits_for_its_interface,
+    ),
+    (
+        "no_command_runs_without_its_network",
+        beside_others::no_command_runs_without_its_network,
+    ),
+    (
+        "a_fork_copies_nothing_of_other_containers",
+        beside_others::a_fork_copies_nothing_of_other_containers,
     ),
     ("out_of_memory", out_of_memory),
     ("terminals", added::terminals),

@@ -11,6 +11,7 @@
 )]
 
 mod added;
+mod beside_others;
 mod cases;
 mod healing;
 mod speed;

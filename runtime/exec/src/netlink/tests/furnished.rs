@@ -180,7 +180,8 @@ fn what_was_begun_and_is_not_wanted_is_taken_away() {
             endpoint: endpoint(&bridge, 4),
         };
         let made = host::carry_out(std::slice::from_ref(&wanted), &none(), Some(other)).unwrap();
-        assert!(made.network.is_some());
+        let mut network = made.network.unwrap();
+        network.finish().unwrap();
         assert_eq!(interfaces().len(), 2, "the bridge and one port");
         rollback::disconnect_all(&[wanted]).unwrap();
     });
