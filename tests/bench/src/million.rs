@@ -27,8 +27,9 @@ const PACE: Duration = Duration::from_millis(5);
 /// takes longer than [`PACE`].
 const MANY: u32 = 16;
 
-/// The least time of a measurement. A request that takes less is repeated, or followed by quiet if it cannot be.
-const WINDOW: Duration = Duration::from_secs(3);
+/// The least time of a measurement. A request that takes less is repeated, or followed by quiet if it cannot be. In a
+/// shorter time one slow flush of the disk would be the 99th percentile.
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// The bytes of the largest value; a store takes a little more.
 const LARGEST_VALUE: usize = 1 << 20;

@@ -126,20 +126,19 @@ fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     ])
 }
 
-/// Waits until so many containers run.
+/// Waits until so many containers run. A list of them each time would take one of two processors from the engine.
 fn all_run(socket: &Path, count: usize) -> anyhow::Result<()> {
     let begun = Instant::now();
     loop {
-        let answer = request_unix_within(socket, "GET", "/containers/json", &[], b"", PATIENCE)?;
-        let listed: Vec<serde_json::Value> = serde_json::from_slice(&answer.body)?;
-        if listed.len() >= count {
+        let answer = request_unix_within(socket, "GET", "/info", &[], b"", PATIENCE)?;
+        let info: serde_json::Value = serde_json::from_slice(&answer.body)?;
+        let running = info["ContainersRunning"]
+            .as_u64()
+            .context("no number of containers")?;
+        if running >= count as u64 {
             return Ok(());
         }
-        ensure!(
-            begun.elapsed() < PATIENCE,
-            "{} of {count} containers run",
-            listed.len()
-        );
+        ensure!(begun.elapsed() < PATIENCE, "{running} of {count} containers run");
         std::thread::park_timeout(std::time::Duration::from_millis(50));
     }
 }
