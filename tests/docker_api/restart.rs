@@ -207,3 +207,38 @@ fn a_kill_ends_a_loop_of_restarts() {
         docker.ok(&["rm", "loop"]);
     });
 }
+
+#[test]
+fn after_a_reboot_a_container_starts_behind_the_one_that_it_uses() {
+    let mut bench = Bench::start(&["--stop-containers"], |mut clients| clients.remove(0));
+    let names = ["a", "b", "c", "d", "e"];
+    let uses = [
+        "--ipc=shareable",
+        "--link=a",
+        "--network=container:b",
+        "--pid=container:c",
+        "--ipc=container:a",
+    ];
+    for (name, uses) in names.into_iter().zip(uses) {
+        let run = [
+            "run",
+            "-d",
+            "--restart=always",
+            "--stop-signal=KILL",
+            "--name",
+            name,
+            uses,
+        ];
+        bench.docker.ok(&[&run[..], &["app", "sleep", "1000"]].concat());
+    }
+    bench.engine.stop();
+    bench.engine.restart();
+    for name in names {
+        // A start that failed would count as a restart.
+        reaches(&bench, name, "running 0 0");
+    }
+    for name in names.into_iter().rev() {
+        bench.docker.ok(&["rm", "-f", name]);
+    }
+    bench.finish();
+}

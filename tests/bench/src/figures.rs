@@ -44,6 +44,23 @@ pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
     mebibytes(process, "RssAnon:")
 }
 
+/// The files that a process has mapped: its program and its libraries.
+pub(crate) fn mapped_code(process: u32) -> std::io::Result<Vec<String>> {
+    let maps = std::fs::read_to_string(format!("/proc/{process}/maps"))?;
+    let code = maps.lines().filter(|line| line.contains(" r-xp "));
+    Ok(code
+        .filter_map(|line| Some(line[line.find('/')?..].to_owned()))
+        .collect())
+}
+
+/// Drops a file from the page cache. One that was just written is cached in large pieces, and each that a process touches counts as
+/// resident whole: a third more than after a reboot.
+pub(crate) fn uncache(path: &str) -> std::io::Result<()> {
+    let file = std::fs::File::open(path)?;
+    file.sync_data()?;
+    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
+}
+
 fn mebibytes(process: u32, field: &str) -> f64 {
     let text = std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status"))
         .unwrap_or_default();

@@ -34,6 +34,9 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// The bytes of the largest value; a store takes a little more.
 const LARGEST_VALUE: usize = 1 << 20;
 
+/// The pause between two writes of that value, where they are not to take all that the members can do.
+const APART: Duration = Duration::from_millis(200);
+
 /// The requests of the other clients: method, target and body.
 const OTHERS: [(&str, &str, &str); 2] = [
     ("PUT", "/v2/keys/other", "value=1"),
@@ -131,29 +134,30 @@ fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyho
         command(berth, leader, &["backup", &file.to_string_lossy()])
     };
     let put_large = || send("PUT", "/v2/keys/large", &value);
-    let requests: [(&str, bool, u32, Request<'_>); 7] = [
-        ("none", false, 1, &|| Ok(())),
-        ("GET of all keys", true, 1, &|| {
+    let at_once = Some(Duration::ZERO);
+    let requests: [(&str, Option<Duration>, u32, Request<'_>); 7] = [
+        ("none", None, 1, &|| Ok(())),
+        ("GET of all keys", at_once, 1, &|| {
             send("GET", "/v2/keys/?recursive=true", "")
         }),
-        ("the same, sorted and with quorum", true, 1, &|| {
+        ("the same, sorted and with quorum", at_once, 1, &|| {
             send("GET", "/v2/keys/?recursive=true&sorted=true&quorum=true", "")
         }),
-        ("backup", true, 1, &take_backup),
-        ("PUT of 1 MiB", true, 1, &put_large),
+        ("backup", at_once, 1, &take_backup),
+        ("PUT of 1 MiB, 200 ms apart", Some(APART), 1, &put_large),
         (
-            "the same, the others' requests from 32 clients",
-            true,
+            "the same without a pause, beside 32 clients",
+            at_once,
             MANY,
             &put_large,
         ),
-        ("DELETE of all keys", false, 1, &|| {
+        ("DELETE of all keys", None, 1, &|| {
             send("DELETE", "/v2/keys/fill?recursive=true", "")
         }),
     ];
     let (mut rows, mut alone) = (Vec::new(), None);
-    for (name, repeats, clients, request) in requests {
-        let (takes, waits) = beside_others(leader, repeats, clients, request).context(name.to_owned())?;
+    for (name, pause, clients, request) in requests {
+        let (takes, waits) = beside_others(leader, pause, clients, request).context(name.to_owned())?;
         let (p99, longest) = (waits[waits.len() * 99 / 100], waits[waits.len() - 1]);
         let figures = [takes, p99, p99 - *alone.get_or_insert(p99), longest];
         let figures = figures.map(|figure| format!("{figure:.1} ms"));
@@ -167,7 +171,7 @@ type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
 /// The milliseconds of the slowest such request, and those that the other clients waited meanwhile, in rising order.
 fn beside_others(
     leader: SocketAddr,
-    repeats: bool,
+    pause: Option<Duration>,
     clients: u32,
     request: Request<'_>,
 ) -> anyhow::Result<(f64, Vec<f64>)> {
@@ -180,7 +184,7 @@ fn beside_others(
             OTHERS.map(|other| scope.spawn(move || keep_asking(leader, other, rhythm, over)))
         });
         let others: Vec<_> = others.collect();
-        let takes = fill_window(repeats, request);
+        let takes = fill_window(pause, request);
         over.store(true, Ordering::Relaxed);
         let mut waits = Vec::new();
         for other in others {
@@ -192,14 +196,15 @@ fn beside_others(
     })
 }
 
-fn fill_window(repeats: bool, request: Request<'_>) -> anyhow::Result<f64> {
+/// Repeats the request after each pause; without one it is sent once.
+fn fill_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<f64> {
     let (end, mut slowest) = (Instant::now() + WINDOW, Duration::ZERO);
     loop {
         let begun = Instant::now();
         request()?;
         slowest = slowest.max(begun.elapsed());
-        if !repeats || Instant::now() >= end {
-            wait_until(end);
+        wait_until(pause.map_or(end, |pause| Instant::now() + pause));
+        if Instant::now() >= end {
             return Ok(milliseconds(slowest));
         }
     }

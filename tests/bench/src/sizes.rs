@@ -25,6 +25,7 @@ const MEGABYTES: [usize; 3] = [20, 100, 500];
 
 /// The last ones of each size are measured.
 const MEASURED: usize = 20;
+const MEASURED_STARTS: usize = 100;
 
 /// Addresses for a thousand containers, and for 500 networks. The networks of this process are its own.
 const SUBNET: &str = "10.238.0.0/16";
@@ -109,7 +110,7 @@ fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
             })?);
         }
         there = size;
-        starts.push(median(times.split_off(times.len() - MEASURED)));
+        starts.push(median(times.split_off(times.len() - MEASURED_STARTS)));
         engine.stop();
         boots.push(
             milliseconds(|| {

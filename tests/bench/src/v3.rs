@@ -12,7 +12,9 @@ use berth_etcd3::Message;
 use berth_etcd3::kv::{PutRequest, RangeRequest};
 use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, peer_version, take_peers_from};
 
-use crate::figures::{anonymous_mebibytes, cpu_seconds, median, resident_mebibytes, rounds, table};
+use crate::figures::{
+    anonymous_mebibytes, cpu_seconds, mapped_code, median, resident_mebibytes, rounds, table, uncache,
+};
 use crate::load::seconds;
 
 const CONNECTIONS: &str = "64";
@@ -61,6 +63,8 @@ const LOADS: [Load; 3] = [ranges, puts, events];
 impl Contender {
     /// Takes the figures that do not depend on the machine's speed, and starts the members for the others.
     fn new(name: String, start: impl Fn(Scratch) -> Alone, gap: f64) -> anyhow::Result<Contender> {
+        let code = mapped_code(start(Scratch::new()).process)?;
+        code.iter().try_for_each(|path| uncache(path))?;
         let others = [memory(&start(Scratch::new()))?, vec![gap]].concat();
         let loaded = LOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
         Ok(Contender { name, loaded, others })

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_plan::{Ipc, Sharing};
+
 use crate::model::container::{Container, Status};
 use crate::model::health::HealthStatus;
 
@@ -82,6 +84,16 @@ impl Needs {
             }
         })
     }
+}
+
+/// Whether it has links, or shares a namespace with another container.
+pub(crate) fn uses_others(container: &Container) -> bool {
+    let spec = &container.spec;
+    !container.links.is_empty()
+        || container.attachments.iter().any(|place| !place.links.is_empty())
+        || spec.network_of.is_some()
+        || matches!(spec.processes, Sharing::Container(_))
+        || matches!(spec.ipc, Ipc::Container(_))
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 
-use crate::model::boot_order::Needs;
+use crate::model::boot_order::{Needs, uses_others};
 use crate::model::inputs::Change;
 use crate::model::start_gate::StartGate;
 use crate::service::handle::Handle;
@@ -17,7 +18,10 @@ const LONGEST_WAIT: Duration = Duration::from_secs(300);
 /// How often it is looked at whether they are ready.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Starts them; those that need others, or that the gate holds, wait for that and not for the rest.
+/// Starts at the same time: one alone leaves the processors idle while it waits for disk and store.
+const AT_ONCE: usize = 4;
+
+/// Starts them, the oldest first; those that need others, or that the gate holds, wait for that and not for the rest.
 pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn StartGate>>) {
     let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
@@ -36,8 +40,13 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         .map(|id| (id, gate.and_then(|gate| gate.hold(id))))
         .partition(|(id, verdict)| verdict.is_none() && needs.get(id.as_str()).is_none_or(Needs::is_empty));
     let free = async {
-        for (id, _) in free {
-            start(&handle, id, gate).await;
+        let bound = all.iter().filter(|container| uses_others(container));
+        let bound: BTreeSet<&String> = bound.map(|container| &container.id).collect();
+        let free: Vec<&String> = free.into_iter().map(|(id, _)| id).collect();
+        // One that uses others begins a new batch, so the older ones run by then.
+        for batch in free.chunk_by(|_, next| !bound.contains(next)) {
+            let starts = stream::iter(batch).for_each_concurrent(AT_ONCE, |id| start(&handle, id, gate));
+            starts.await;
         }
     };
     let waiting = waiting.into_iter().map(|(id, verdict)| {
