@@ -60,7 +60,6 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
         &[("one member", alone), ("three members", together)]
             .map(|(into, rate)| vec![into.to_owned(), format!("{rate:.1}")]),
     );
-    wait_for_quiet(&cluster)?;
     table(
         &[
             "request to the leader",
@@ -69,7 +68,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
             "more than alone",
             "longest",
         ],
-        &large_requests(berth, leader, &scratch)?,
+        &large_requests(berth, &cluster, &scratch)?,
     );
     println!(
         "\nelections since before the import: {}",
@@ -78,7 +77,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The import leaves snapshots running, which would delay the others in the first rows only.
+/// Writes leave snapshots running, which would count against the next request.
 fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
     let spent = || cluster.ids().into_iter().map(cpu_seconds).sum::<f64>();
     let begun = Instant::now();
@@ -125,7 +124,8 @@ fn command(berth: &Berth, address: SocketAddr, words: &[&str]) -> anyhow::Result
     Ok(())
 }
 
-fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
+fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
+    let leader = cluster.client(cluster.leader());
     let send = |method: &str, target: &str, body: &str| ask(leader, (method, target, body)).map(drop);
     let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGEST_VALUE)));
     // They stay until the end: removing one would keep the disk busy too.
@@ -135,29 +135,25 @@ fn large_requests(berth: &Berth, leader: SocketAddr, scratch: &Scratch) -> anyho
     };
     let put_large = || send("PUT", "/v2/keys/large", &value);
     let at_once = Some(Duration::ZERO);
-    let requests: [(&str, Option<Duration>, u32, Request<'_>); 7] = [
-        ("none", None, 1, &|| Ok(())),
-        ("GET of all keys", at_once, 1, &|| {
+    let requests: [(&str, Option<Duration>, Request<'_>); 7] = [
+        ("none", None, &|| Ok(())),
+        ("GET of all keys", at_once, &|| {
             send("GET", "/v2/keys/?recursive=true", "")
         }),
-        ("the same, sorted and with quorum", at_once, 1, &|| {
+        ("the same, sorted and with quorum", at_once, &|| {
             send("GET", "/v2/keys/?recursive=true&sorted=true&quorum=true", "")
         }),
-        ("backup", at_once, 1, &take_backup),
-        ("PUT of 1 MiB, 200 ms apart", Some(APART), 1, &put_large),
-        (
-            "the same without a pause, beside 32 clients",
-            at_once,
-            MANY,
-            &put_large,
-        ),
-        ("DELETE of all keys", None, 1, &|| {
+        ("backup", at_once, &take_backup),
+        ("PUT of 1 MiB, 200 ms apart", Some(APART), &put_large),
+        ("the same without a pause", at_once, &put_large),
+        ("DELETE of all keys", None, &|| {
             send("DELETE", "/v2/keys/fill?recursive=true", "")
         }),
     ];
     let (mut rows, mut alone) = (Vec::new(), None);
-    for (name, pause, clients, request) in requests {
-        let (takes, waits) = beside_others(leader, pause, clients, request).context(name.to_owned())?;
+    for (name, pause, request) in requests {
+        wait_for_quiet(cluster)?;
+        let (takes, waits) = beside_others(leader, pause, request).context(name.to_owned())?;
         let (p99, longest) = (waits[waits.len() * 99 / 100], waits[waits.len() - 1]);
         let figures = [takes, p99, p99 - *alone.get_or_insert(p99), longest];
         let figures = figures.map(|figure| format!("{figure:.1} ms"));
@@ -172,15 +168,14 @@ type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
 fn beside_others(
     leader: SocketAddr,
     pause: Option<Duration>,
-    clients: u32,
     request: Request<'_>,
 ) -> anyhow::Result<(f64, Vec<f64>)> {
     ask(leader, OTHERS[0])?;
     let over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let begun = Instant::now();
-        let others = (0..clients).flat_map(|turn| {
-            let rhythm = (begun + PACE * turn, PACE * clients);
+        let others = (0..MANY).flat_map(|turn| {
+            let rhythm = (begun + PACE * turn, PACE * MANY);
             OTHERS.map(|other| scope.spawn(move || keep_asking(leader, other, rhythm, over)))
         });
         let others: Vec<_> = others.collect();
