@@ -72,7 +72,7 @@ fn a_large_snapshot_and_an_empty_one_come_back() {
     let mut large = store(2000);
     // With their events, too much to be checked by a second copy.
     for number in 0..5 {
-        let put = Put::file(Key::parse(&format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
+        let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
     }
     scratch.fill(|disk| {
