@@ -149,16 +149,17 @@ fn where_all_disks_are_full_the_leader_stays_and_reads_go_on() {
     };
     assert_eq!(ask(0, "PUT", "/kept", "value=1&ttl=600").status, 201);
     let fillers: Vec<_> = disks.iter().map(Disk::fill).collect();
+    until("a leader that stays", Duration::from_secs(30), || {
+        let stays = |at| cluster.log(at).contains("no other member has room");
+        (0..3).any(stays).then_some(())
+    });
+    // Only now: a follower passes writes on until it has heard that this leader has no room either.
     for at in 0..3 {
         until("a refused write", Duration::from_secs(30), || {
             let refused = ask(at, "PUT", "/new", "value=1");
             (refused.status == 503 && refused.text().contains("the disk is full")).then_some(())
         });
     }
-    until("a leader that stays", Duration::from_secs(30), || {
-        let stays = |at| cluster.log(at).contains("no other member has room");
-        (0..3).any(stays).then_some(())
-    });
     let term = || {
         ask(0, "GET", "/kept", "")
             .header("x-raft-term")

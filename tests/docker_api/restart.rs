@@ -211,13 +211,13 @@ fn a_kill_ends_a_loop_of_restarts() {
 #[test]
 fn after_a_reboot_a_container_starts_behind_the_one_that_it_uses() {
     let mut bench = Bench::start(&["--stop-containers"], |mut clients| clients.remove(0));
-    let names = ["a", "b", "c", "d", "e"];
+    let names = ["c0", "c1", "c2", "c3", "c4"];
     let uses = [
         "--ipc=shareable",
-        "--link=a",
-        "--network=container:b",
-        "--pid=container:c",
-        "--ipc=container:a",
+        "--link=c0",
+        "--network=container:c1",
+        "--pid=container:c2",
+        "--ipc=container:c0",
     ];
     for (name, uses) in names.into_iter().zip(uses) {
         let run = [
