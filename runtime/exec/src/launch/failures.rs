@@ -1,0 +1,108 @@
+//! What the keeper reports of a failed start, as an error that names the step.
+
+use berth_plan::{Plan, StageStep};
+
+use crate::error::{ExecError, LaunchError, Unusable};
+use crate::protocol::Failure;
+
+pub(super) fn launch_error(plan: &Plan, failure: Failure) -> LaunchError {
+    let name = |step: usize| plan.stage.get(step).map(ToString::to_string).unwrap_or_default();
+    match failure {
+        Failure::Plan { reason } => LaunchError::Malformed {
+            step: "the plan".to_owned(),
+            reason,
+        },
+        Failure::Malformed { step, reason } => LaunchError::Malformed {
+            step: name(step),
+            reason,
+        },
+        Failure::Step { step, errno } => match plan.stage.get(step) {
+            Some(StageStep::Exec(command)) => exec_error(command.name(), errno),
+            Some(StageStep::WorkingDirectory {
+                path,
+                existing: false,
+            }) if errno == libc::ENOTDIR => LaunchError::NoDirectory(path.clone()),
+            _ => LaunchError::Stage {
+                step: name(step),
+                source: std::io::Error::from_raw_os_error(errno),
+            },
+        },
+        Failure::Keeper { doing, errno } => LaunchError::Stage {
+            step: doing.text().to_owned(),
+            source: std::io::Error::from_raw_os_error(errno),
+        },
+        Failure::NotRunning { id } => ExecError::NotRunning { id }.into(),
+        Failure::Died { late: true, .. } => LaunchError::Late,
+        Failure::Died { signal, late: false } => LaunchError::Died(signal),
+    }
+}
+
+fn exec_error(name: &str, errno: i32) -> LaunchError {
+    let unusable = |known_format| {
+        LaunchError::PermissionDenied(Unusable {
+            name: name.to_owned(),
+            known_format,
+        })
+    };
+    match errno {
+        libc::ENOENT | libc::ENOTDIR => LaunchError::NotFound(name.to_owned()),
+        libc::EACCES | libc::EISDIR => unusable(true),
+        libc::ENOEXEC => unusable(false),
+        errno => LaunchError::Stage {
+            step: format!("exec {name:?}"),
+            source: std::io::Error::from_raw_os_error(errno),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_plan::{Command, PLAN_VERSION, Stdin};
+
+    use super::*;
+
+    #[test]
+    fn failures_become_words() {
+        let plan = Plan {
+            version: PLAN_VERSION,
+            id: "a".to_owned(),
+            log_path: None,
+            log_limit: None,
+            stdin: Stdin::Null,
+            born_in: None,
+            oom_counter: None,
+            host: vec![],
+            stage: vec![
+                StageStep::PivotRoot,
+                StageStep::Exec(Command {
+                    candidates: vec![],
+                    argv: vec!["run".to_owned()],
+                    env: vec![],
+                }),
+            ],
+        };
+        let step = |step, errno| launch_error(&plan, Failure::Step { step, errno });
+        let died = |signal, late| launch_error(&plan, Failure::Died { signal, late });
+        for (error, words) in [
+            (step(0, libc::EPERM), "pivot to the root file system"),
+            (step(1, libc::ENOEXEC), "exec: \"run\": exec format error"),
+            (step(1, libc::EACCES), "exec: \"run\": permission denied"),
+            (
+                step(1, libc::ENOENT),
+                "exec: \"run\": executable file not found in $PATH",
+            ),
+            (step(1, libc::E2BIG), "exec \"run\""),
+            (launch_error(&plan, Failure::plan("no")), "the plan: no"),
+            (died(None, false), "the process ended while it started"),
+            (
+                died(Some(9), false),
+                "the process was killed while it started (is its memory limit too low?)",
+            ),
+            (died(Some(9), true), "the process did not start within 30 s"),
+        ] {
+            assert_eq!(error.to_string(), words);
+        }
+        // A step that is not there is no reason to panic.
+        assert!(matches!(step(7, libc::EPERM), LaunchError::Stage { .. }));
+    }
+}
