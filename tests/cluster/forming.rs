@@ -35,7 +35,13 @@ fn every_member_takes_writes_and_all_show_them() {
         assert_eq!(all["node"]["nodes"].as_array().unwrap().len(), 3, "{all}");
     }
     check_members(&cluster);
-    // What members say about themselves is remembered by all.
+    // What members say about themselves is remembered by all, once the log has it. The port for members shows only that.
+    until("client URLs in the log", Duration::from_secs(10), || {
+        let members = request(cluster.members()[1].peer, "GET", "/members", &[], b"").ok()?;
+        let members = members.text();
+        let is_shown = |client| members.contains(&format!("http://{client}"));
+        cluster.clients().iter().all(is_shown).then_some(())
+    });
     for at in 0..3 {
         cluster.kill(at);
     }
