@@ -14,7 +14,9 @@
 //! and the write of the next; the answers go out before that write begins. Plain reads do not come here: they use the last published
 //! view.
 
+mod group_commit;
 mod members;
+mod queue;
 
 use crate::bootstrap::{self, FIRST_INDEX};
 use crate::clock::{Clock, ClockOffsets};
@@ -31,11 +33,13 @@ use crate::tls::Tls;
 use crate::v3_shared::Condition;
 use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
 use berth_store::Command;
+use group_commit::{GroupCommit, LOOK_AFTER, LOOKS, MOST_CLIENTS};
+use queue::Queue;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -102,13 +106,14 @@ pub(crate) async fn start(setup: Setup) -> Result<Started, NodeError> {
 
 struct EventLoop {
     replica: Replica,
-    requests: Receiver<Request>,
+    requests: Queue,
     effects: Effects,
     clock: Clock,
     next_tick: Millis,
     tick_ms: Millis,
     /// The last write to the log that the replica has not been told of.
     written: Option<u64>,
+    group_commit: GroupCommit,
     next_id: u64,
     pending_writes: PendingWrites,
     forwarded_writes: ForwardedWrites,
@@ -165,7 +170,7 @@ impl EventLoop {
         let shared = Arc::new(Shared::new(published, setup.clients));
         let room = disk.room();
         let figures = disk.figures();
-        let (sender, requests): (SyncSender<Request>, Receiver<Request>) = sync_channel(MAX_REQUESTS);
+        let (sender, requests) = sync_channel(MAX_REQUESTS);
         let time = Timeouts {
             change: Duration::from_millis(request_timeout),
             election_ms,
@@ -186,12 +191,13 @@ impl EventLoop {
         let handle = Handle::new(sender, shared, cluster, clock, room.clone(), figures);
         let mut event_loop = EventLoop {
             replica,
-            requests,
+            requests: Queue::new(requests),
             effects,
             clock,
             next_tick: 0,
             tick_ms,
             written: None,
+            group_commit: GroupCommit::default(),
             next_id: 0,
             pending_writes: PendingWrites::new(request_timeout),
             forwarded_writes: ForwardedWrites::new(request_timeout),
@@ -247,6 +253,10 @@ impl EventLoop {
         self.effects.is_of_host = self.odd_voters.is_some();
         loop {
             let mut batch = Batch::default();
+            if self.written.is_some() && self.expects_more() {
+                // The answers to the last batch do not wait for the next.
+                self.turn();
+            }
             if self.written.is_none() {
                 if self.stage() == stage::STOPPING && self.waiting_none(&mut batch) {
                     break;
@@ -254,6 +264,7 @@ impl EventLoop {
                 self.wait(&mut batch);
             }
             self.gather(&mut batch);
+            self.fill(&mut batch);
             if self.stage() >= stage::ENDING_WATCHES {
                 self.effects.hub.end();
                 self.effects.shared.v3.set_condition(Condition::Ended);
@@ -299,10 +310,8 @@ impl EventLoop {
             .unwrap_or(self.next_tick)
             .min(self.next_tick);
         let left = due.saturating_sub(self.clock.now());
-        match self.requests.recv_timeout(Duration::from_millis(left)) {
-            Ok(request) => self.take(request, batch),
-            // A sender is kept here, for snapshots: there is always one.
-            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
+        if let Some(request) = self.requests.pop_within(Duration::from_millis(left)) {
+            self.take(request, batch);
         }
     }
 
@@ -310,11 +319,38 @@ impl EventLoop {
     fn gather(&mut self, batch: &mut Batch) {
         self.take_arrivals();
         while batch.requests < BATCH_REQUESTS && batch.bytes < BATCH_BYTES {
-            match self.requests.try_recv() {
-                Ok(request) => self.take(request, batch),
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => return,
-            }
+            let Some(request) = self.requests.pop() else {
+                return;
+            };
+            self.take(request, batch);
         }
+    }
+
+    /// Whether the next batch is going to wait for more requests than have come. Among several members none does: the round trip
+    /// to the others gathers them.
+    fn expects_more(&mut self) -> bool {
+        if !self.replica.status().alone {
+            return false;
+        }
+        let waiting = self.requests.count(MOST_CLIENTS);
+        self.group_commit.see_waiting(waiting);
+        waiting < self.group_commit.goal(self.clock.now())
+    }
+
+    /// Lets more requests join a batch, if many clients write.
+    fn fill(&mut self, batch: &mut Batch) {
+        if batch.requests == 0 {
+            return;
+        }
+        let goal = self.group_commit.goal(self.clock.now());
+        for _ in 0..LOOKS {
+            if batch.requests >= goal || batch.bytes >= BATCH_BYTES {
+                break;
+            }
+            std::thread::sleep(LOOK_AFTER);
+            self.gather(batch);
+        }
+        self.group_commit.see_batch(batch.requests, self.clock.now());
     }
 
     fn take_arrivals(&mut self) {

@@ -189,3 +189,30 @@ fn refresh_and_brief_answers() {
         (201, "{\"action\":\"set\"}\n")
     );
 }
+
+#[test]
+fn writers_that_share_flushes_and_leave_one_by_one_are_all_answered() {
+    let server = Server::start();
+    let write = |writer: u64| {
+        let mut client = server.client();
+        let index = |_| {
+            client.ask("PUT", &format!("/v2/keys/{writer}"), "value=1").json()["node"]["modifiedIndex"]
+                .as_u64()
+        };
+        (0..writer * 2)
+            .map(index)
+            .collect::<Option<Vec<u64>>>()
+            .expect("indexes")
+    };
+    let mut indexes: Vec<u64> = std::thread::scope(|scope| {
+        let writers: Vec<_> = (1..=40)
+            .map(|writer| scope.spawn(move || write(writer)))
+            .collect();
+        writers
+            .into_iter()
+            .flat_map(|writer| writer.join().unwrap())
+            .collect()
+    });
+    indexes.sort_unstable();
+    assert_eq!(indexes, Vec::from_iter(indexes[0]..indexes[0] + 40 * 41));
+}
