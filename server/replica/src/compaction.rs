@@ -2,12 +2,29 @@
 
 use crate::config::Limits;
 
-/// A snapshot is written whole. So that of a large keyspace of v3 waits until the log has grown by this part of its size, and the
-/// disk writes a few times what clients do, not thousands of times.
-const SHARE_OF_STATE: u64 = 4;
-
 /// A smaller keyspace does not delay a snapshot.
 const SMALL_STATE_BYTES: u64 = 1 << 20;
+
+/// Where the entries since the last snapshot take room.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LogIn {
+    /// In the files and in memory, where other members may need them.
+    Memory,
+    /// On the disk alone.
+    Files,
+}
+
+impl LogIn {
+    /// A snapshot is written whole. So that of a large keyspace of v3 waits until the entries weigh this much, and the disk writes
+    /// a few times what clients do, not thousands of times. A small entry weighs about twice what it takes in the files.
+    pub(crate) fn worth(self, state_bytes: u64) -> u64 {
+        match self {
+            _ if state_bytes <= SMALL_STATE_BYTES => 0,
+            LogIn::Memory => state_bytes / 4,
+            LogIn::Files => state_bytes.saturating_mul(2),
+        }
+    }
+}
 
 /// The snapshots of one replica: never two at a time.
 pub(crate) struct Snapshots {
@@ -37,10 +54,10 @@ impl Snapshots {
         self.bytes += bytes;
     }
 
-    /// Whether to take one at this applied index, after many entries or many bytes; it counts as begun then.
-    pub(crate) fn begin(&mut self, applied: u64, state_bytes: u64) -> bool {
-        let is_worth = state_bytes <= SMALL_STATE_BYTES || self.bytes >= state_bytes / SHARE_OF_STATE;
-        let many = applied >= self.last.saturating_add(self.every) && is_worth;
+    /// Whether to take one at this applied index, after many entries that are [`LogIn::worth`] it or after many bytes; it counts as
+    /// begun then.
+    pub(crate) fn begin(&mut self, applied: u64, worth: u64) -> bool {
+        let many = applied >= self.last.saturating_add(self.every) && self.bytes >= worth;
         let large = applied > self.last && self.bytes > self.most_bytes;
         let due = self.writing.is_none() && (many || large);
         if due {
@@ -79,7 +96,7 @@ pub(crate) fn through(snapshot: u64, slowest: Option<u64>, affordable: u64, catc
 
 #[cfg(test)]
 mod tests {
-    use super::{Snapshots, through};
+    use super::{LogIn, Snapshots, through};
     use crate::config::Limits;
 
     fn snapshots(log_bytes: u64) -> Snapshots {
@@ -118,9 +135,11 @@ mod tests {
     fn a_large_state_waits_for_a_share_of_its_size() {
         let mut snapshots = snapshots(100 << 20);
         snapshots.weigh(9 << 20);
-        assert!(!snapshots.begin(1_000, 40 << 20));
+        assert!(!snapshots.begin(1_000, LogIn::Memory.worth(40 << 20)));
         snapshots.weigh(1 << 20);
-        assert!(snapshots.begin(1_000, 40 << 20) && snapshots.finish(1_000));
+        assert!(!snapshots.begin(1_000, LogIn::Files.worth(6 << 20)));
+        assert_eq!(LogIn::Files.worth(1 << 20), 0);
+        assert!(snapshots.begin(1_000, LogIn::Memory.worth(40 << 20)) && snapshots.finish(1_000));
         snapshots.weigh(101 << 20);
         assert!(snapshots.begin(1_001, 2 << 30), "the log has its own bound");
     }

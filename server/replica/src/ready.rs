@@ -387,9 +387,14 @@ impl Consensus {
         self.pin_election_timeout();
     }
 
+    /// Whether there is no other member, with a vote or without.
+    pub(crate) fn is_only_member(&self) -> bool {
+        self.roster.members.len() == 1 && self.is_alone()
+    }
+
     /// How far the log may be cut behind a durable snapshot; `hears` tells who was heard of lately.
     pub(crate) fn compactable(&self, snapshot: u64, limits: &Limits, hears: impl Fn(u64) -> bool) -> u64 {
-        if self.roster.members.len() == 1 && self.is_alone() {
+        if self.is_only_member() {
             return snapshot;
         }
         let raft = &self.node.raft;

@@ -16,7 +16,7 @@
 mod v3;
 
 use crate::codec::MAX_ENTRY_BYTES;
-use crate::compaction::Snapshots;
+use crate::compaction::{LogIn, Snapshots};
 use crate::config::{Recovered, ReplicaConfig};
 use crate::effect::{Effect, Reply, SnapshotMark, Status};
 use crate::entry::{self, Origin};
@@ -623,7 +623,16 @@ impl Replica {
             // A member that joins has nothing yet that a snapshot could start from.
             return;
         }
-        let due = self.snapshots.begin(self.applied, self.store.v3().stored_bytes());
+        let mut log_in = LogIn::Memory;
+        if self.consensus.is_only_member() {
+            // Only a member that joins could ask for older entries, and it gets a snapshot instead.
+            let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
+            self.consensus.log_mut().compact(unneeded);
+            log_in = LogIn::Files;
+        }
+        let due = self
+            .snapshots
+            .begin(self.applied, log_in.worth(self.store.v3().stored_bytes()));
         let wanted = self.consensus.log().snapshot_wanted() && self.applied > 0;
         if !due && !wanted {
             return;

@@ -235,3 +235,46 @@ fn the_level_of_commands_follows_what_is_committed_and_goes_with_snapshots() {
     };
     assert_eq!(replica(1, &[1], recovered).level(), 2);
 }
+
+#[test]
+fn a_member_that_joins_an_only_one_gets_a_snapshot_though_none_was_saved() {
+    let limits = Limits {
+        catch_up_entries: 3,
+        ..Limits::default()
+    };
+    let mut leader = replica_with(1, &[1], Recovered::default(), limits);
+    for id in 0..10 {
+        let (id, command) = (RequestId(id), berth_store::Command::bump());
+        step(&mut leader, Input::Propose { id, command });
+    }
+    let mut effects = step(&mut leader, change(10, Change::AddLearner(Member::bare(2)))).0;
+    let mut learner = replica(2, &[], Recovered::default());
+    let mut snapshots = 0;
+    for _ in 0..10 {
+        let mut answers = Vec::new();
+        for effect in std::mem::take(&mut effects) {
+            assert!(!matches!(effect, Effect::TakeSnapshot { .. }));
+            let input = if let Effect::SendSnapshot { message, store, .. } = effect {
+                snapshots += 1;
+                Input::Snapshot { message, store }
+            } else if let Effect::Send(message) = effect {
+                Input::Message(message)
+            } else {
+                continue;
+            };
+            let (sent, writes) = step(&mut learner, input);
+            let after = writes.into_iter().flat_map(|write| write.after);
+            answers.extend(sent.into_iter().chain(after.map(Effect::Send)));
+        }
+        for answer in answers {
+            if let Effect::Send(message) = answer {
+                effects.extend(step(&mut leader, Input::Message(message)).0);
+            }
+        }
+        effects.extend(step(&mut leader, Input::Tick).0);
+    }
+    assert_eq!(
+        (snapshots, learner.store().digest()),
+        (1, leader.store().digest())
+    );
+}

@@ -70,8 +70,8 @@ const FLAG_RECURSIVE: u8 = 8;
 const FLAG_LEASE: u8 = 16;
 const FLAG_PREV_VALUE: u8 = 1;
 
-/// Room for everything but the key in a command with a small value, so that most encode in one allocation.
-const ENCODE_GUESS: usize = 96;
+/// Room for everything but a key of v2 in a command with a small value, so that most encode in one allocation.
+const ENCODE_GUESS: usize = 256;
 
 /// A kind behind its tag.
 pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {

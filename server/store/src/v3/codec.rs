@@ -41,7 +41,8 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
     match &command.write {
         V3Write::Txn(txn) => {
             out.byte(TXN);
-            out.bytes(&txn.encode_to_vec());
+            out.number(txn.encoded_len() as u64);
+            txn.encode_raw(out.buffer());
         }
         V3Write::Compact(revision) => numbers(out, COMPACT, &[*revision]),
         V3Write::Grant { id, ttl } => numbers(out, GRANT, &[*id, *ttl]),
