@@ -13,6 +13,9 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::DecodeError;
+use prost::bytes::{Buf, BufMut};
+use prost::encoding::{DecodeContext, WireType, skip_field};
 
 use super::put;
 
@@ -23,6 +26,8 @@ const WRITES: usize = 2_000;
 const WRITERS: usize = 16;
 const FILLERS: usize = 64;
 const LONGEST: Duration = Duration::from_secs(300);
+/// The number of the field `events` of a `WatchResponse`.
+const EVENTS: u32 = 11;
 
 #[derive(Clone)]
 struct Connection(http2::SendRequest<Full<Bytes>>);
@@ -119,7 +124,7 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
         readers.push(tokio::spawn(async move {
             let mut events = 0;
             while events < WRITES * WATCHERS.1 {
-                events += next::<Counted>(&mut answers).await?.events.len();
+                events += next::<Counted>(&mut answers).await?.0;
             }
             anyhow::Ok(connection)
         }));
@@ -140,8 +145,28 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
 }
 
 /// An answer on a watch whose events are counted and not read, so that the client costs less than the server.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Counted {
-    #[prost(bytes = "bytes", repeated, tag = "11")]
-    events: Vec<Bytes>,
+#[derive(Default)]
+struct Counted(usize);
+
+impl Message for Counted {
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        from: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        self.0 += usize::from(tag == EVENTS);
+        skip_field(kind, tag, from, context)
+    }
+
+    fn encode_raw(&self, _: &mut impl BufMut) {}
+
+    fn encoded_len(&self) -> usize {
+        0
+    }
+
+    fn clear(&mut self) {
+        self.0 = 0;
+    }
 }
