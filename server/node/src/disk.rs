@@ -11,6 +11,7 @@
 //! snapshots/<index>-<term>/ snapshots, the newest two (disk/snapshots.rs)
 //! ```
 
+mod aside;
 mod checksummed_file;
 mod claim_note;
 mod error;
@@ -34,6 +35,7 @@ pub(crate) use snapshots::Snapshots;
 pub(crate) use stats::DiskFigures;
 
 use crate::holder;
+use aside::Aside;
 use berth_replica::wal::SavedSnapshots as _;
 use berth_replica::{Persist, Recovered, SnapshotMark};
 use berth_store::Store;
@@ -168,7 +170,7 @@ impl Disk {
         files::make_dir(&log_dir)?;
         files::make_dir(&snapshots_dir)?;
         let figures = Arc::new(DiskFigures::default());
-        let snapshots = Snapshots::open(&snapshots_dir)?;
+        let snapshots = Snapshots::open(&snapshots_dir, Aside::new(Arc::clone(&figures)))?;
         let (mut log, replay) = Log::open(&log_dir, &options, origin.is_none(), Arc::clone(&figures))?;
         let origin = match origin {
             Some(origin) => origin,
@@ -203,7 +205,9 @@ impl Disk {
         self.guarded(|disk| {
             let mark = match &persist.snapshot {
                 Some((mark, store)) => {
+                    disk.snapshots.set_awaited(true);
                     disk.save_received(mark, store)?;
+                    disk.snapshots.set_awaited(false);
                     Some(mark)
                 }
                 None => None,
@@ -214,8 +218,8 @@ impl Disk {
         })
     }
 
-    /// The replica no longer needs entries up to this index: segments that only serve them are removed, but for what the
-    /// older of the two snapshots needs.
+    /// The replica no longer needs entries up to this index: segments that only serve them are removed soon, but for what
+    /// the older of the two snapshots needs.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
         self.guarded(|disk| disk.log.compact(through, disk.snapshots.keep_from()))
     }

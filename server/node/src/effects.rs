@@ -22,6 +22,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+/// Of the thread that writes a snapshot. It gets a tenth of what another thread gets that wants the same processor.
+const SNAPSHOT_NICENESS: i32 = 10;
+
 /// What readers can tell two states apart by. What is proposed but not applied does not count.
 #[derive(PartialEq)]
 struct Position {
@@ -237,6 +240,7 @@ impl Effects {
     /// The last snapshot is waited for: its thread uses the data directory.
     pub(crate) fn finish(mut self) {
         self.hub.end();
+        self.disk.snapshots().set_awaited(true);
         self.join_snapshot();
     }
 
@@ -331,6 +335,9 @@ impl Effects {
         let shared = Arc::clone(&self.shared);
         let clock = self.peers.cluster().clock;
         let save = move || {
+            if let Err(error) = rustix::process::nice(SNAPSHOT_NICENESS) {
+                tracing::debug!(%error, "the snapshot is written at the priority of requests");
+            }
             let began = clock.now();
             let result: Result<(), DiskError> = snapshots.save(&mark, &store);
             let took = Duration::from_millis(clock.now().saturating_sub(began));

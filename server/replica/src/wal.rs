@@ -18,7 +18,7 @@ mod spare;
 pub use error::WalError;
 pub use files::Files;
 pub use generations::{Generations, Position};
-pub use journal::Journal;
+pub use journal::{Journal, remove};
 pub use reader::{OpenedJournal, open};
 pub use record::{ALIGN, HEADER_BYTES, Header, Kind, Offset, Record, write as write_record};
 pub use recovery::{SavedSnapshots, recover};

@@ -242,7 +242,9 @@ impl Disk {
             (keep_from, through) = (u64::MAX, self.model.synced.mark());
         }
         if let Some(running) = &mut self.running {
-            running.journal.compact(through, keep_from)?;
+            for segment in running.journal.compact(through, keep_from)? {
+                wal::remove(&self.files, running.journal.dir(), &segment)?;
+            }
         }
         self.model.compact(through.min(keep_from.saturating_sub(1)));
         Ok(())

@@ -146,6 +146,14 @@ pub(super) fn write_zeros(file: &File, path: &Path, from: u64, to: u64) -> Resul
     Ok(())
 }
 
+/// Gives the memory back in which the kernel keeps a file, if the file is there.
+pub(super) fn uncache(path: &Path) {
+    let advise = |file| Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?);
+    if let Err(error) = File::open(path).and_then(advise) {
+        tracing::trace!(%error, path = %path.display(), "left in the page cache");
+    }
+}
+
 /// Removes a file if it is there.
 pub(super) fn remove_file(path: &Path) -> Result<(), DiskError> {
     match fs::remove_file(path) {

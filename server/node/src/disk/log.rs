@@ -1,6 +1,7 @@
 //! The durable log: the one of [`berth_replica::wal`] on the file system, with a thread that keeps its next segment ready.
 
 use crate::clock::Clock;
+use crate::disk::aside::Aside;
 use crate::disk::error::{DiskError, failed};
 use crate::disk::prepare::{FreeSpace, SegmentPreparer};
 use crate::disk::snapshots::Snapshots;
@@ -12,9 +13,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Zeros of the next segment between two syncs: a sync of the log waits for one that has begun.
-const SYNC_BYTES: u64 = 2 << 20;
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -37,14 +35,14 @@ impl Log {
             next,
         } = wal::open(
             System {
-                figures,
-                is_aside: false,
+                figures: Arc::clone(&figures),
+                aside: None,
             },
             dir,
             options.segment_bytes,
             fresh,
         )?;
-        let preparer = SegmentPreparer::start(dir, options, spares, next)?;
+        let preparer = SegmentPreparer::start(dir, options, Aside::new(figures), spares, next)?;
         Ok((Log { journal, preparer }, replay))
     }
 
@@ -70,11 +68,9 @@ impl Log {
         journal.append(&mut || preparer.take(), mark, entries, hard_state, must_sync)
     }
 
-    /// Removes the segments that only serve entries below `keep_from` and up to `through`.
+    /// Has the segments removed that only serve entries below `keep_from` and up to `through`.
     pub(super) fn compact(&mut self, through: u64, keep_from: u64) -> Result<(), DiskError> {
-        if self.journal.compact(through, keep_from)? {
-            self.preparer.look_again();
-        }
+        self.preparer.retire(self.journal.compact(through, keep_from)?);
         Ok(())
     }
 
@@ -89,15 +85,15 @@ impl Log {
 #[derive(Debug, Default)]
 pub(super) struct System {
     figures: Arc<DiskFigures>,
-    /// The log is written meanwhile.
-    is_aside: bool,
+    /// For work beside the log, which is written meanwhile.
+    aside: Option<Aside>,
 }
 
 impl System {
     /// For work beside the log.
-    pub(super) fn aside() -> System {
+    pub(super) fn aside(aside: Aside) -> System {
         System {
-            is_aside: true,
+            aside: Some(aside),
             ..System::default()
         }
     }
@@ -136,13 +132,10 @@ impl Files for System {
     }
 
     fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
-        let mut at = from;
-        while self.is_aside && to.saturating_sub(at) > SYNC_BYTES {
-            files::write_zeros(file, path, at, at + SYNC_BYTES)?;
-            file.sync_data().map_err(failed(path, "sync"))?;
-            at += SYNC_BYTES;
+        match &self.aside {
+            Some(aside) => aside.write_zeros(file, path, from, to),
+            None => files::write_zeros(file, path, from, to),
         }
-        files::write_zeros(file, path, at, to)
     }
 
     fn sync_data(&self, file: &File, path: &Path) -> Result<(), DiskError> {

@@ -1,5 +1,7 @@
-//! A thread that keeps a zero-filled, durable segment ready, so that the log never has to ask the file system for space.
+//! A thread that keeps a zero-filled, durable segment ready, so that the log never has to ask the file system for space. It also
+//! removes the segments that the log has let go of.
 
+use crate::disk::aside::{Aside, HeldFiles};
 use crate::disk::error::{DiskError, failed};
 use crate::disk::log::System;
 use crate::disk::{Options, files};
@@ -67,6 +69,7 @@ pub(super) struct SegmentPreparer {
 struct Shared {
     dir: PathBuf,
     options: Options,
+    aside: Aside,
     state: Mutex<State>,
     changed: Condvar,
     room: FreeSpace,
@@ -76,6 +79,8 @@ struct Shared {
 struct State {
     ready: VecDeque<Spare>,
     next: u64,
+    /// Segments to remove, oldest first.
+    retired: VecDeque<PathBuf>,
     /// An error that does not pass.
     failed: Option<DiskError>,
     stop: bool,
@@ -86,6 +91,7 @@ impl SegmentPreparer {
     pub(super) fn start(
         dir: &Path,
         options: &Options,
+        aside: Aside,
         ready: VecDeque<Spare>,
         next: u64,
     ) -> Result<SegmentPreparer, DiskError> {
@@ -93,9 +99,11 @@ impl SegmentPreparer {
         let shared = Arc::new(Shared {
             dir: dir.to_path_buf(),
             options: options.clone(),
+            aside,
             state: Mutex::new(State {
                 ready,
                 next,
+                retired: VecDeque::new(),
                 failed: None,
                 stop: false,
             }),
@@ -125,12 +133,14 @@ impl SegmentPreparer {
     /// The next segment. Waits for space as long as the options say.
     pub(super) fn take(&self) -> Result<Spare, DiskError> {
         let state = self.shared.lock();
+        self.shared.aside.set_awaited(state.ready.is_empty());
         let missing = |state: &mut State| state.ready.is_empty() && state.failed.is_none();
         let waited = self
             .shared
             .changed
             .wait_timeout_while(state, self.shared.options.room_wait, missing);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.shared.aside.set_awaited(false);
         if let Some(error) = state.failed.take() {
             return Err(error);
         }
@@ -146,8 +156,9 @@ impl SegmentPreparer {
         !self.shared.lock().ready.is_empty()
     }
 
-    /// Space was freed: try again now.
-    pub(super) fn look_again(&self) {
+    /// Has segments removed, in this order and after those of earlier calls.
+    pub(super) fn retire(&self, segments: Vec<PathBuf>) {
+        self.shared.lock().retired.extend(segments);
         self.shared.changed.notify_all();
     }
 }
@@ -155,6 +166,7 @@ impl SegmentPreparer {
 impl Drop for SegmentPreparer {
     fn drop(&mut self) {
         self.shared.lock().stop = true;
+        self.shared.aside.set_awaited(true);
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -170,11 +182,23 @@ impl Shared {
     }
 
     fn run(&self) {
+        if let Err(error) = self.work() {
+            self.set_room(false);
+            self.lock().failed = Some(error);
+            self.changed.notify_all();
+        }
+    }
+
+    fn work(&self) -> Result<(), DiskError> {
         let mut state = self.lock();
-        while !state.stop {
+        while !state.stop || !state.retired.is_empty() {
             let number = state.next;
-            let wanted = state.ready.len() < SPARES;
+            let wanted = !state.stop && state.ready.len() < SPARES;
+            let retired = state.retired.pop_front();
             drop(state);
+            // One for each that is made, and first: it may hold the space that is missing. A failure is final, since no later
+            // segment may go while this one is there.
+            retired.map_or(Ok(()), |segment| self.remove(&segment))?;
             let done = if wanted {
                 self.prepare(number).map(Some)
             } else {
@@ -191,18 +215,15 @@ impl Shared {
                 }
                 Ok(None) => {}
                 Err(DiskError::NoRoom { .. }) => self.set_room(false),
-                Err(error) => {
-                    self.set_room(false);
-                    state.failed = Some(error);
-                    self.changed.notify_all();
-                    return;
-                }
+                Err(error) => return Err(error),
             }
-            if !state.stop && (state.ready.len() >= SPARES || !self.room.is_left()) {
+            let can_prepare = state.ready.len() < SPARES && self.room.is_left();
+            if !state.stop && !can_prepare && state.retired.is_empty() {
                 let woken = self.changed.wait_timeout(state, LOOK_AGAIN);
                 state = woken.unwrap_or_else(PoisonError::into_inner).0;
             }
         }
+        Ok(())
     }
 
     fn prepare(&self, number: u64) -> Result<Spare, DiskError> {
@@ -212,7 +233,17 @@ impl Shared {
                 path: wal::path(&self.dir, number),
             });
         }
-        wal::make(&System::aside(), &self.dir, number, self.options.segment_bytes)
+        // The log has just left that segment, and only a start reads it again.
+        files::uncache(&wal::path(&self.dir, number.saturating_sub(2)));
+        let system = System::aside(self.aside.clone());
+        wal::make(&system, &self.dir, number, self.options.segment_bytes)
+    }
+
+    fn remove(&self, segment: &Path) -> Result<(), DiskError> {
+        let held = HeldFiles::at(segment);
+        wal::remove(&System::default(), &self.dir, segment)?;
+        self.aside.free(held);
+        Ok(())
     }
 
     fn watch_reserve(&self) -> Result<(), DiskError> {

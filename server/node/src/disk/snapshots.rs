@@ -1,6 +1,7 @@
 //! Snapshots of the state on disk. Each is a generation: a directory with the state and a manifest, built under another
 //! name, made durable, renamed, and from then on only read. The newest two are kept.
 
+use crate::disk::aside::{Aside, HeldFiles};
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::{DiskError, corrupt, failed};
 use crate::disk::{files, snapshot_file};
@@ -15,7 +16,8 @@ use std::time::{Duration, Instant};
 
 /// How a generation is laid out; another number is refused. The state is in a sled database, which members of all versions read.
 const IN_DATABASE: u64 = 1;
-/// The state is in a plain file. That is written once the log has commands of v3, at which earlier versions end anyway.
+/// The state is in a plain file. That is written once the log has commands of v3, at which earlier versions end anyway, and for a
+/// state above [`LARGEST_IN_DATABASE`].
 const IN_FILE: u64 = 2;
 
 const NAME: &str = "berth-snapshot";
@@ -42,6 +44,10 @@ const DATABASE_BYTES: u64 = 4 << 20;
 /// double the member's memory.
 const RESTORED_BYTES: u64 = 8 << 20;
 
+/// sled takes several times the processor time and the disk's time of a plain file, and cannot rest. Beyond this size that holds up
+/// the log for seconds.
+const LARGEST_IN_DATABASE: u64 = 64 << 20;
+
 /// A handle for the thread that writes snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshots {
@@ -51,6 +57,7 @@ pub(crate) struct Snapshots {
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
+    aside: Aside,
     /// One snapshot at a time.
     saving: Mutex<()>,
     /// The published generations.
@@ -59,7 +66,7 @@ struct Inner {
 
 impl Snapshots {
     /// Looks at what is there, after removing what was never finished.
-    pub(super) fn open(dir: &Path) -> Result<Snapshots, DiskError> {
+    pub(super) fn open(dir: &Path, aside: Aside) -> Result<Snapshots, DiskError> {
         let mut kept = Vec::new();
         for path in files::list(dir)? {
             if path.extension().is_some_and(|end| end == "tmp") {
@@ -71,6 +78,7 @@ impl Snapshots {
         Ok(Snapshots {
             inner: Arc::new(Inner {
                 dir: dir.to_path_buf(),
+                aside,
                 saving: Mutex::new(()),
                 kept: Mutex::new(Generations::new(kept)),
             }),
@@ -87,7 +95,7 @@ impl Snapshots {
         let path = self.path(position);
         let draft = path.with_extension("tmp");
         files::remove_tree(&draft)?;
-        let built = build(&draft, mark, store);
+        let built = build(&draft, mark, store, &self.inner.aside);
         if built.is_err() {
             // It holds space that may be what is missing; what cannot be removed now goes at the next start.
             files::remove_tree(&draft)?;
@@ -102,6 +110,11 @@ impl Snapshots {
         Ok(())
     }
 
+    /// Says whether the log waits for the snapshot that is being written. Otherwise the writer leaves the disk to the log.
+    pub(crate) fn set_awaited(&self, is_awaited: bool) {
+        self.inner.aside.set_awaited(is_awaited);
+    }
+
     /// The log is needed from this index on.
     pub(super) fn keep_from(&self) -> u64 {
         locked(&self.inner.kept).keep_from()
@@ -111,10 +124,12 @@ impl Snapshots {
     fn retire(&self, position: Position) {
         let path = self.path(position);
         let away = path.with_extension("tmp");
+        let held = HeldFiles::at(&path);
         let renamed = fs::rename(&path, &away).map_err(failed(&path, "name"));
         if let Err(error) = renamed.and_then(|()| files::remove_tree(&away)) {
             tracing::warn!(error = &error as &dyn std::error::Error, "an old snapshot stays");
         }
+        self.inner.aside.free(held);
     }
 
     fn path(&self, position: Position) -> PathBuf {
@@ -199,9 +214,18 @@ fn engine(path: &Path) -> impl Fn(sled::Error) -> DiskError {
     }
 }
 
-fn write_database(snapshot: &Path, store: &Store) -> Result<(), DiskError> {
+/// The bytes of a state that goes into a database; none for one that goes into a plain file.
+fn size_in_database(mark: &SnapshotMark, store: &Store) -> Option<u64> {
+    if mark.level.max(store.level()) >= V3_LEVEL {
+        return None;
+    }
+    store.chunks().try_fold(0, |bytes, (_, chunk)| {
+        Some(bytes + chunk.len() as u64).filter(|bytes| *bytes <= LARGEST_IN_DATABASE)
+    })
+}
+
+fn write_database(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
     // sled does not get by with a full disk, so it is not let near one.
-    let bytes: u64 = store.chunks().map(|(_, chunk)| chunk.len() as u64).sum();
     if files::free_bytes(files::parent_of(snapshot))? < bytes * DATABASE_FACTOR + DATABASE_BYTES {
         return Err(DiskError::NoRoom {
             path: snapshot.to_path_buf(),
@@ -247,13 +271,12 @@ fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
 }
 
 /// Builds a generation, durable but for its name.
-fn build(generation: &Path, mark: &SnapshotMark, store: &Store) -> Result<(), DiskError> {
+fn build(generation: &Path, mark: &SnapshotMark, store: &Store, aside: &Aside) -> Result<(), DiskError> {
     let snapshot = database(generation);
     files::make_dir(generation)?;
-    let version = if mark.level.max(store.level()) >= V3_LEVEL {
-        snapshot_file::write(&snapshot, store).map(|()| IN_FILE)
-    } else {
-        write_database(&snapshot, store).map(|()| IN_DATABASE)
+    let version = match size_in_database(mark, store) {
+        Some(bytes) => write_database(&snapshot, store, bytes).map(|()| IN_DATABASE),
+        None => snapshot_file::write(&snapshot, store, aside).map(|()| IN_FILE),
     }?;
     if mark.level > FIRST_LEVEL {
         ChecksummedFile::new(LEVEL, LEVEL_VERSION)

@@ -5,6 +5,7 @@
     reason = "the lint spares test functions, but not what they call"
 )]
 
+mod aside;
 mod damage;
 mod full;
 mod fuzz;

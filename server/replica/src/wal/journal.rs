@@ -243,10 +243,10 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    /// Removes the oldest segments as far as they hold only entries below `keep_from` and up to `through`. The entry of an
+    /// Lets go of the oldest segments as far as they hold only entries below `keep_from` and up to `through`. The entry of an
     /// snapshot stays with those after it: its term tells whether they belong together.
-    /// True if there were any.
-    pub fn compact(&mut self, through: u64, keep_from: u64) -> Result<bool, F::Error> {
+    /// The caller gives them to [`remove`] in their order, now or later.
+    pub fn compact(&mut self, through: u64, keep_from: u64) -> Result<Vec<PathBuf>, F::Error> {
         let done = self
             .older
             .iter()
@@ -254,16 +254,17 @@ impl<F: Files> Journal<F> {
             .count();
         // The hard state of the segments that go has to stand in the one that stays.
         if done == 0 || self.current.is_fresh() {
-            return Ok(false);
+            return Ok(Vec::new());
         }
         self.sync()?;
-        for sealed in self.older.drain(..done) {
-            self.files.remove(&sealed.path)?;
-            // One by one: after a crash none may be missing between two that are there.
-            self.files.sync_dir(&self.dir)?;
-        }
-        Ok(true)
+        Ok(self.older.drain(..done).map(|sealed| sealed.path).collect())
     }
+}
+
+/// Removes the oldest segment for good: after a crash none may be missing between two that are there.
+pub fn remove<F: Files>(files: &F, dir: &Path, segment: &Path) -> Result<(), F::Error> {
+    files.remove(segment)?;
+    files.sync_dir(dir)
 }
 
 /// A place in a segment; segments are at most [`MAX_SEGMENT_BYTES`].

@@ -88,6 +88,24 @@ fn a_large_snapshot_and_an_empty_one_come_back() {
 }
 
 #[test]
+fn a_very_large_state_is_a_plain_file_without_v3_too() {
+    let scratch = Scratch::new();
+    let mut large = Store::new();
+    // Each stands in its key and in its event.
+    for number in 0..33 {
+        let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
+        large.apply(&Kind::Set(put).into()).unwrap();
+    }
+    scratch.fill(|disk| {
+        persist(disk, entries(1..=9, 1));
+        save(disk, &mark(9, 1), &large);
+    });
+    assert_eq!(names(&scratch.snapshot(9, 1).join("image")), ["chunks"]);
+    let (found, state) = scratch.recovered().snapshot.unwrap();
+    assert_eq!((found, state.digest()), (mark(9, 1), large.digest()));
+}
+
+#[test]
 fn the_newest_two_are_kept() {
     let scratch = Scratch::new();
     scratch.fill(|disk| {
@@ -139,9 +157,11 @@ fn compaction_goes_no_further_than_the_replica_allows() {
         save(disk, &mark(150, 1), &store(150));
         save(disk, &mark(200, 1), &store(200));
         disk.compact(20).unwrap();
-        assert_eq!(scratch.segments()[0], 1);
+    });
+    assert_eq!(scratch.segments()[0], 1);
+    scratch.fill(|disk| {
         disk.compact(80).unwrap();
-        assert!(scratch.segments()[0] > 1);
+        wait_until("the first segment is gone", || scratch.segments()[0] > 1);
     });
     assert_eq!(scratch.recovered().snapshot.unwrap().0.index, 200);
 }
@@ -183,7 +203,8 @@ fn damage_anywhere_in_a_snapshot_is_noticed() {
         save(disk, &mark(50, 1), &store(50));
     });
     drop(scratch.open());
-    let snapshots = crate::disk::Snapshots::open(&scratch.data().join("snapshots")).unwrap();
+    let aside = crate::disk::Aside::new(std::sync::Arc::default());
+    let snapshots = crate::disk::Snapshots::open(&scratch.data().join("snapshots"), aside).unwrap();
     let snapshot = scratch.snapshot(50, 1);
     let inside = names(&snapshot.join("image"));
     let paths = inside.iter().map(|name| snapshot.join("image").join(name));
