@@ -13,12 +13,13 @@
 //! A request gets exactly one answer. What may have reached a leader is never proposed again: after a change of leaders the fate of such
 //! a write is unknown, and the client is told so.
 
+mod proposals;
+mod snapshots;
 mod v3;
 
-use crate::codec::MAX_ENTRY_BYTES;
-use crate::compaction::{LogIn, Snapshots};
+use crate::compaction::Snapshots;
 use crate::config::{Recovered, ReplicaConfig};
-use crate::effect::{Effect, Reply, SnapshotMark, Status};
+use crate::effect::{Effect, Reply, Status};
 use crate::entry::{self, Origin};
 use crate::error::{FatalError, ReplicaError, ReplyError};
 use crate::expiry::{ClusterClock, LedTicks};
@@ -29,20 +30,13 @@ use crate::log::{self, Log};
 use crate::members::Roster;
 use crate::pending::Pending;
 use crate::reads::Reads;
-use crate::ready::{Consensus, ReadyOutput, snapshot_index};
+use crate::ready::{Consensus, ReadyOutput};
 use crate::reconfigure::Reconfiguration;
 use crate::watches::{Position, WatchRequest, WatchTable};
 use berth_store::{Applied, Command, Kind, Store, StoreError, V3Write, View};
-use raft::Storage as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::sync::Arc;
 
-/// Entries proposed in one message: with [`BATCH_BYTES`] the unit that Raft takes or refuses as a whole.
-const BATCH_ENTRIES: usize = 256;
-/// Bytes proposed in one message, unless a single entry is larger. A forwarded message must pass the peer port's limit.
-const BATCH_BYTES: usize = 1 << 20;
-/// What an entry's own fields add to its command, generously.
-const ENTRY_OVERHEAD: usize = 64;
 /// The sequence of what the replica proposes by itself; no request gets there.
 const INTERNAL: u64 = u64::MAX;
 
@@ -282,72 +276,6 @@ impl Replica {
         }
     }
 
-    /// Takes the writes another member forwards; the time they count from is the leader's.
-    fn forwarded(&mut self, entries: Vec<Entry>) {
-        self.observe_office();
-        for entry in entries {
-            let Ok((origin, command)) = entry::decode(&entry) else {
-                continue;
-            };
-            if origin.incarnation != self.config.incarnation && self.forwards.take(origin) {
-                let command = self.stamped(command);
-                self.batch.push(entry::encode(origin, &command));
-            }
-        }
-    }
-
-    fn reclaim(&mut self, entries: Vec<Entry>) {
-        self.observe_office();
-        for entry in entries {
-            let Ok((origin, command)) = entry::decode(&entry) else {
-                continue;
-            };
-            let is_wanted = match self.own_sequence(&entry) {
-                Some(sequence) => self.pending.waits(sequence),
-                None => self.office.is_none() || self.forwards.take(origin),
-            };
-            if is_wanted {
-                let command = self.stamped(command);
-                self.batch.push(entry::encode(origin, &command));
-            }
-        }
-    }
-
-    fn snapshot(&mut self, message: Message, store: Box<Store>) {
-        let refusal = self.consensus.check(&message).err();
-        if refusal.is_some() || message.get_msg_type() != MessageType::MsgSnapshot {
-            tracing::debug!(from = message.from, ?refusal, "snapshot dropped");
-            self.refused(message.from, refusal);
-        } else {
-            self.heard(&message);
-            self.consensus.step_snapshot(message, store);
-        }
-    }
-
-    fn propose(&mut self, id: RequestId, command: Command) {
-        if self.has_left() {
-            return self.reply(id, Err(ReplyError::NoLeader));
-        }
-        if self.pending.len() >= self.config.limits.max_pending {
-            return self.reply(id, Err(ReplyError::Overloaded));
-        }
-        let command = self.stamped(command);
-        let deadline = self.now + self.config.limits.request_timeout_ms;
-        let sequence = self.pending.add(id, deadline);
-        let entry = entry::encode(
-            Origin {
-                incarnation: self.config.incarnation,
-                sequence,
-            },
-            &command,
-        );
-        if entry.data.len() > MAX_ENTRY_BYTES - ENTRY_OVERHEAD {
-            self.pending.refuse(sequence);
-            return self.reply(id, Err(ReplyError::TooLarge));
-        }
-        self.batch.push(entry);
-    }
-
     fn quorum_read(&mut self, id: RequestId, question: Option<LeaseQuestion>) {
         if self.has_left() {
             let error = ReplyError::NoLeader;
@@ -359,16 +287,6 @@ impl Replica {
         }
         self.reads
             .add(id, question, self.now + self.config.limits.request_timeout_ms);
-    }
-
-    /// The command with the cluster time it counts from: the leader's now, or 0 until a leader takes it.
-    fn stamped(&mut self, mut command: Command) -> Command {
-        self.observe_office();
-        command.cluster_ms = match self.office {
-            Some(_) => self.clock.now(self.store.cluster_ms(), self.now),
-            None => 0,
-        };
-        command
     }
 
     /// What belongs to one term of leadership ends with it.
@@ -410,61 +328,6 @@ impl Replica {
         Ok(())
     }
 
-    fn propose_batch(&mut self) {
-        let mut chunk = Vec::new();
-        let mut bytes = 0;
-        for entry in std::mem::take(&mut self.batch) {
-            let full = chunk.len() >= BATCH_ENTRIES || bytes + entry.data.len() > BATCH_BYTES;
-            if full && !chunk.is_empty() {
-                self.propose_chunk(std::mem::take(&mut chunk));
-                bytes = 0;
-            }
-            bytes += entry.data.len();
-            chunk.push(entry);
-        }
-        if !chunk.is_empty() {
-            self.propose_chunk(chunk);
-        }
-    }
-
-    fn propose_chunk(&mut self, chunk: Vec<Entry>) {
-        let own: Vec<Option<u64>> = chunk.iter().map(|entry| self.own_sequence(entry)).collect();
-        match self.consensus.propose(chunk) {
-            Ok(Some(first)) => {
-                for (sequence, index) in own.into_iter().zip(first..) {
-                    if let Some(sequence) = sequence {
-                        self.pending.place(sequence, index);
-                    }
-                }
-            }
-            Ok(None) => {}
-            Err(refused) => {
-                let leader = self.status().leader;
-                tracing::debug!(%refused, leader, "proposals refused");
-                let error = if leader == 0 {
-                    ReplyError::NoLeader
-                } else {
-                    ReplyError::Dropped
-                };
-                for id in own
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|sequence| self.pending.refuse(sequence))
-                    .collect::<Vec<_>>()
-                {
-                    self.reply(id, Err(error.clone()));
-                }
-            }
-        }
-    }
-
-    /// The sequence of a request that this life of this member took.
-    fn own_sequence(&self, entry: &Entry) -> Option<u64> {
-        let origin = Origin::decode(&entry.context).ok()?;
-        let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL;
-        own.then_some(origin.sequence)
-    }
-
     /// Proposes an expiry if a key is due; true if there is something new to do.
     fn propose_expiry(&mut self) -> bool {
         if self.office.is_none() {
@@ -504,29 +367,6 @@ impl Replica {
         }
         self.serve_reads();
         Ok(())
-    }
-
-    fn send(&mut self, message: Message) {
-        if message.get_msg_type() != MessageType::MsgSnapshot {
-            return self.effects.push(Effect::Send(message));
-        }
-        let index = snapshot_index(&message);
-        match self
-            .consensus
-            .log()
-            .latest_snapshot()
-            .filter(|(mark, _)| mark.index == index)
-        {
-            Some((_, store)) => {
-                let store = Box::new(store.clone());
-                self.effects.push(Effect::SendSnapshot {
-                    message,
-                    index,
-                    store,
-                });
-            }
-            None => self.consensus.report_snapshot(message.to, index, false),
-        }
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), FatalError> {
@@ -576,88 +416,12 @@ impl Replica {
         }
     }
 
-    /// The state jumps to a received snapshot, which is durable by now.
-    fn install(&mut self, mark: &SnapshotMark, store: Store) {
-        if mark.index <= self.applied {
-            return;
-        }
-        let seen = self.store.index();
-        self.level = self.level.max(mark.level).max(store.level());
-        self.store = store;
-        self.led_ticks = LedTicks::default();
-        self.applied = mark.index;
-        self.consensus.applied(mark.index);
-        self.snapshots.jump(mark.index);
-        self.effects.push(Effect::Compact { through: mark.index });
-        self.watches.jump(seen, &self.store, &mut self.effects);
-        for id in self.pending.jump(mark.index) {
-            self.reply(id, Err(ReplyError::Unknown));
-        }
-        self.jump_changes(mark.index);
-        self.serve_reads();
-    }
-
     fn serve_reads(&mut self) {
         let ready = self.reads.take_ready(self.applied).into_iter();
         self.effects.extend(ready.map(|(id, left_ms)| match left_ms {
             Some(left_ms) => Effect::LeaseReady { id, left_ms },
             None => Effect::ReadReady { id },
         }));
-    }
-
-    fn snapshot_saved(&mut self, index: u64) {
-        if !self.snapshots.finish(index) {
-            return;
-        }
-        let limits = &self.config.limits;
-        let through = self.consensus.compactable(index, limits, |id| self.hears(id));
-        if through > 0 {
-            self.consensus.log_mut().compact(through);
-            self.effects.push(Effect::Compact { through });
-        }
-    }
-
-    /// Hands out a snapshot to write when one is due, and another to send when a member lags too far behind.
-    fn take_snapshots(&mut self) {
-        if self.roster().is_empty() {
-            // A member that joins has nothing yet that a snapshot could start from.
-            return;
-        }
-        let mut log_in = LogIn::Memory;
-        if self.consensus.is_only_member() {
-            // Only a member that joins could ask for older entries, and it gets a snapshot instead.
-            let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
-            self.consensus.log_mut().compact(unneeded);
-            log_in = LogIn::Files;
-        }
-        let due = self
-            .snapshots
-            .begin(self.applied, log_in.worth(self.store.v3().stored_bytes()));
-        let wanted = self.consensus.log().snapshot_wanted() && self.applied > 0;
-        if !due && !wanted {
-            return;
-        }
-        let log = self.consensus.log();
-        let Ok(term) = log.term(self.applied) else { return };
-        let mark = SnapshotMark {
-            index: self.applied,
-            term,
-            voters: self.roster().voters.iter().copied().collect(),
-            roster: self.roster().clone(),
-            level: self.level,
-        };
-        if due {
-            let store = Box::new(self.store.clone());
-            self.effects.push(Effect::TakeSnapshot {
-                mark: mark.clone(),
-                store,
-            });
-        }
-        if wanted {
-            self.consensus
-                .log_mut()
-                .set_latest_snapshot(mark, self.store.clone());
-        }
     }
 
     fn report_leader(&mut self) {
