@@ -13,6 +13,8 @@
 //! What came during a write is taken before the replica is told of its end, so that one flush makes both the answers to the last batch
 //! and the write of the next; the answers go out before that write begins. Plain reads do not come here: they use the last published
 //! view.
+//!
+//! When many clients write to the only voter, it answers first and lets the next batch grow for a moment ([`group_commit`]).
 
 mod group_commit;
 mod members;
@@ -330,6 +332,7 @@ impl EventLoop {
     /// to the others gathers them.
     fn expects_more(&mut self) -> bool {
         if !self.replica.status().alone {
+            self.group_commit = GroupCommit::default();
             return false;
         }
         let waiting = self.requests.count(MOST_CLIENTS);
