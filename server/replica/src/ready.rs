@@ -57,6 +57,8 @@ pub(crate) struct Consensus {
     named: (u64, u64),
     /// The leader's process is gone, and there is no other leader yet.
     vacancy: Option<Vacancy>,
+    /// The recovered log has not been applied yet.
+    recovering: bool,
 }
 
 /// What one Ready asks for.
@@ -93,6 +95,7 @@ impl Consensus {
             announced: 0,
             named: (0, 0),
             vacancy: None,
+            recovering: true,
         };
         consensus.pin_election_timeout();
         if consensus.is_alone() {
@@ -100,6 +103,20 @@ impl Consensus {
             consensus.pin_election_timeout();
         }
         Ok(consensus)
+    }
+
+    /// Called once the recovered log is applied; true if the member became the leader. raft-rs refuses to campaign before it has
+    /// applied all committed membership changes, so an only voter with such entries could not do so at its start.
+    pub(crate) fn finish_recovery(&mut self) -> bool {
+        let recovering = std::mem::take(&mut self.recovering);
+        if !recovering || !self.is_alone() || self.leads() || !self.may_campaign() {
+            return false;
+        }
+        if let Err(error) = self.node.campaign() {
+            tracing::debug!(%error, "the only voter waits for its election timeout");
+        }
+        self.pin_election_timeout();
+        self.leads()
     }
 
     pub(crate) fn status(&self, applied: u64) -> Status {

@@ -318,6 +318,9 @@ impl Replica {
             while let Some(turn) = self.consensus.turn()? {
                 self.carry_out(turn)?;
             }
+            if self.consensus.finish_recovery() {
+                continue;
+            }
             self.observe_office();
             if !(self.release_rounds() || self.propose_expiry() || self.propose_lease_ends()) {
                 break;

@@ -101,6 +101,22 @@ fn a_change_is_answered_once_and_only_when_it_is_applied() {
 }
 
 #[test]
+fn the_only_voter_leads_right_after_a_restart_with_changes_in_its_log() {
+    let mut leader = replica(1, &[1], Recovered::default());
+    let mut recovered = Recovered::default();
+    for input in [Input::Tick, change(1, Change::AddLearner(Member::bare(2)))] {
+        for write in step(&mut leader, input).1 {
+            recovered.entries.extend(write.entries);
+            recovered.hard_state = write.hard_state.unwrap_or(recovered.hard_state);
+        }
+    }
+    let mut restarted = replica(1, &[1], recovered);
+    step(&mut restarted, Input::Tick);
+    assert!(restarted.roster().learners.contains(&2));
+    assert!(restarted.status().reads_alone(), "{:?}", restarted.status());
+}
+
+#[test]
 fn the_commit_of_a_change_is_durable_at_once() {
     let mut leader = alone();
     let (_, writes) = step(&mut leader, change(1, Change::AddLearner(Member::bare(2))));
