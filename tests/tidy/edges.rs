@@ -99,6 +99,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "berth-cluster",
         &[
             "berth-discovery",
+            "berth-exec",
             "berth-scheduler",
             "berth-sdk",
             "berth-tls",

@@ -17,7 +17,7 @@ use berth_wire::cluster::HostDocument;
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
-use tokio::io::{AsyncWriteExt as _, Interest, copy_bidirectional};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -26,13 +26,14 @@ use crate::cluster::Active;
 use crate::engines::OWN_ANSWER;
 use crate::exchange::Answer;
 use crate::refusal::Refusal;
-use crate::ways::{Duplex, LONGEST_WAY};
+use crate::ways::LONGEST_WAY;
 use head::Head;
 
 mod create;
 mod ending;
 mod events;
 mod find;
+mod forward;
 mod head;
 mod images;
 mod lists;
@@ -44,8 +45,6 @@ mod request;
 
 /// Longest wait for another host's answer about one thing: a busy host must not be taken for one that does not have it.
 const LONGEST_ANSWER: Duration = Duration::from_secs(5);
-/// How often is looked whether a client is still there that says nothing.
-const LOOK: Duration = Duration::from_secs(1);
 /// Pause after an accept that failed.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -140,7 +139,9 @@ impl Door {
             Err(refusal) => return refuse(&mut client, &refusal).await,
         };
         match self.host.connect(&host).await {
-            Ok(engine) => pass(client, engine, &head.with_target(&target), head.is_upgrade()).await,
+            Ok(engine) => {
+                forward::forward(client, engine, &head.with_target(&target), head.is_upgrade()).await
+            }
             Err(refusal) => refuse(&mut client, &refusal).await,
         }
     }
@@ -247,46 +248,6 @@ impl Door {
         // This host first, and the others always in the same order.
         answers.sort_by_key(|(host, _)| (host.id != self.host.id, host.name.clone()));
         answers
-    }
-}
-
-/// Passes a request on, and everything that follows in both directions.
-async fn pass(
-    mut client: UnixStream,
-    mut engine: Box<dyn Duplex>,
-    head: &[u8],
-    is_upgrade: bool,
-) -> io::Result<()> {
-    engine.write_all(head).await?;
-    // A client that has ended its input may still read: only the kernel knows whether it is there.
-    let watched = client.as_fd_copy()?;
-    tokio::select! {
-        passed = copy_bidirectional(&mut client, &mut engine) => passed.map(drop),
-        () = gone(watched), if !is_upgrade => Ok(()),
-    }
-}
-
-/// The same connection, to look at.
-trait AsFdCopy {
-    fn as_fd_copy(&self) -> io::Result<UnixStream>;
-}
-
-impl AsFdCopy for UnixStream {
-    fn as_fd_copy(&self) -> io::Result<UnixStream> {
-        use std::os::fd::AsFd as _;
-        let copy = std::os::unix::net::UnixStream::from(self.as_fd().try_clone_to_owned()?);
-        UnixStream::from_std(copy)
-    }
-}
-
-/// Returns when a client has closed its connection in both directions.
-async fn gone(client: UnixStream) {
-    loop {
-        sleep(LOOK).await;
-        match client.ready(Interest::WRITABLE).await {
-            Ok(ready) if !ready.is_write_closed() => {}
-            Ok(_) | Err(_) => return,
-        }
     }
 }
 

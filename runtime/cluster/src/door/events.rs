@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::head::{API_VERSION, Head};
-use super::{AsFdCopy as _, Door, gone, refuse};
+use super::{Door, refuse};
 use crate::refusal::Refusal;
 
 /// Events on their way to a client that reads slowly; then the hosts wait.
@@ -61,7 +61,7 @@ impl Door {
              Connection: close\r\n\r\n"
         );
         client.write_all(begin.as_bytes()).await?;
-        let watched = client.as_fd_copy()?;
+        let disconnected = super::forward::disconnected(&client)?;
         let sending = async {
             while let Some(event) = events.recv().await {
                 let event: String = event;
@@ -73,7 +73,7 @@ impl Door {
         };
         tokio::select! {
             sent = sending => sent,
-            () = gone(watched) => Ok(()),
+            () = disconnected => Ok(()),
         }
     }
 
