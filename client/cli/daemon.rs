@@ -14,6 +14,7 @@ pub(crate) mod neighbours;
 pub(crate) mod notify;
 pub(crate) mod proxy;
 pub(crate) mod serve;
+mod store_directories;
 pub(crate) mod store_half;
 pub(crate) mod tls;
 pub(crate) mod users;

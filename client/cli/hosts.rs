@@ -109,8 +109,13 @@ fn say_what_two_can(hosts: &[HostRow]) {
 }
 
 async fn leave(global: &Global, force: bool) -> Outcome {
-    client(global)?.leave(force).await?;
+    let kept = client(global)?.leave_and_list_kept_stores(force).await?;
     note("this host is on its own again; its containers go on");
+    for directory in kept {
+        note(&format!(
+            "store data that is no longer in use is kept in {directory}"
+        ));
+    }
     Ok(0)
 }
 

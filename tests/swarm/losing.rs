@@ -216,3 +216,20 @@ fn a_gateway_takes_the_place_of_a_member_that_stays_silent() {
     hosts.berth(1, &["leave", "--force"]).ok();
     expect_key(&hosts, 1, "own", "before");
 }
+
+#[test]
+fn the_only_voter_starts_again_with_and_without_the_second_host() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    put(&hosts, 0, "kept", "yes");
+    expect_key(&hosts, 1, "kept", "yes");
+    assert!(hosts.process(0).stop().success());
+    hosts.begin(0, "host0");
+    put(&hosts, 1, "after", "restart");
+    hosts.berth(1, &["leave"]).ok();
+    hosts.process(0).kill();
+    hosts.begin(0, "host0");
+    put(&hosts, 0, "alone", "yes");
+    expect_key(&hosts, 0, "kept", "yes");
+}

@@ -45,7 +45,7 @@ impl HostStore {
         }
         let own = berth_cluster::own_host(&args.data_dir)?;
         let odd_voters = Arc::new(AtomicBool::new(true));
-        let role = own.as_ref().map_or(StoreRole::Alone(true), |own| {
+        let role = own.as_ref().map_or(StoreRole::Alone, |own| {
             berth_cluster::role_of(&args.data_dir, own, &odd_voters)
         });
         let door = (

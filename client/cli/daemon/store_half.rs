@@ -1,10 +1,8 @@
 //! The store of `berth dev`: a member by itself, a member of a cluster's store, or nothing where the host is a gateway to that. It is
 //! exchanged while engine, DNS and clients go on: its addresses stay.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -20,21 +18,18 @@ use crate::args::StoreFlags;
 use crate::daemon::announcing::Announcing;
 use crate::daemon::config::{self, Names};
 use crate::daemon::inodes;
+use crate::daemon::store_directories::StoreDirectories;
 use crate::daemon::tls;
 
 /// Longest start of a member: it may have to be let in by others first.
 const LONGEST_START: Duration = Duration::from_secs(20);
-
-/// What the store had before its host joined a cluster, beside its data directory.
-const BEFORE: &str = "before-join";
-/// What is left of a member that has left its cluster.
-const LEFT: &str = "left";
 
 /// The store of this process, and what else a cluster changes.
 #[derive(Debug)]
 pub(crate) struct ProcessStore {
     flags: StoreFlags,
     data_dir: PathBuf,
+    directories: StoreDirectories,
     node: Mutex<Option<Node>>,
     /// As they were bound first: those who use them stay.
     addresses: StdMutex<Vec<SocketAddr>>,
@@ -53,6 +48,7 @@ impl ProcessStore {
     ) -> Self {
         Self {
             flags,
+            directories: StoreDirectories::new(data_dir.clone()),
             data_dir,
             node: Mutex::default(),
             addresses: StdMutex::default(),
@@ -108,7 +104,7 @@ impl ProcessStore {
         let mut config = config::node(&self.flags, &self.data_dir, Names::Berth)?;
         match role {
             StoreRole::Nothing | StoreRole::Removed => return Ok(None),
-            StoreRole::Alone(_) => {}
+            StoreRole::Alone | StoreRole::Restored => {}
             StoreRole::Member(settings) => be_member(&mut config, settings, &self.pages)?,
         }
         Ok(Some(config))
@@ -128,41 +124,23 @@ impl ProcessStore {
         if let Some(node) = node.take() {
             node.shutdown().await;
         }
-        match &role {
-            StoreRole::Member(settings) if settings.initial_cluster.is_some() => self.put_aside(BEFORE)?,
-            StoreRole::Alone(false) | StoreRole::Removed => self.bring_back()?,
-            StoreRole::Member(_) | StoreRole::Alone(true) | StoreRole::Nothing => {}
+        let is_new_member =
+            matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
+        if is_new_member {
+            self.directories.save()?;
+        } else if matches!(role, StoreRole::Restored | StoreRole::Removed) {
+            self.directories.restore()?;
         }
         if let Some(mut config) = self.config(role)? {
             config.client_listen = self.addresses();
-            let starting = timeout(LONGEST_START, start(config));
-            let started = starting.await.context("the store did not start in time")??;
-            *node = Some(started);
+            let started = timeout(LONGEST_START, start(config)).await;
+            let started = started.context("the store did not start in time").flatten();
+            if is_new_member && started.is_err() {
+                self.directories.undo_save()?;
+            }
+            *node = Some(started?);
         }
         Ok(())
-    }
-
-    fn beside(&self, name: &str) -> PathBuf {
-        self.data_dir.with_extension(name)
-    }
-
-    /// Keeps what the store has, unless an earlier try has put the true one aside already.
-    fn put_aside(&self, name: &str) -> anyhow::Result<()> {
-        let aside = self.beside(name);
-        if aside.exists() {
-            return remove(&self.data_dir);
-        }
-        moved(&self.data_dir, &aside)
-    }
-
-    /// The data of a member that has left is of no use to anybody; it stays until the next time all the same.
-    fn bring_back(&self) -> anyhow::Result<()> {
-        let (before, left) = (self.beside(BEFORE), self.beside(LEFT));
-        if self.data_dir.join("member").exists() {
-            remove(&left)?;
-            moved(&self.data_dir, &left)?;
-        }
-        moved(&before, &self.data_dir)
     }
 }
 
@@ -228,25 +206,6 @@ async fn start(config: NodeConfig) -> anyhow::Result<Node> {
     Ok(node)
 }
 
-/// Moves a directory, if it is there.
-fn moved(from: &Path, to: &Path) -> anyhow::Result<()> {
-    match fs::rename(from, to) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("moving {} to {}", from.display(), to.display()))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-fn remove(directory: &Path) -> anyhow::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("removing {}", directory.display()))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
 fn refused(error: anyhow::Error) -> Refusal {
     Refusal::unavailable(format!("{error:#}"))
 }
@@ -256,6 +215,18 @@ impl StoreHalf for ProcessStore {
         // A store starts on the thread that asks for it; the others go on.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.exchange(to)));
         Box::pin(std::future::ready(exchanged.map_err(refused)))
+    }
+
+    fn retire_saved_store(&self) -> Result<(), Refusal> {
+        self.directories.retire_saved().map_err(refused)
+    }
+
+    fn has_saved_store(&self) -> bool {
+        self.directories.has_saved()
+    }
+
+    fn take_set_aside(&self) -> Vec<PathBuf> {
+        self.directories.take_set_aside()
     }
 
     fn was_removed(&self) -> bool {

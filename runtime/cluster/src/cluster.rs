@@ -42,6 +42,7 @@ use crate::state::{View, follow};
 use crate::ways::Ways;
 
 mod change;
+mod leave;
 mod member;
 mod place;
 mod renewal;
@@ -242,11 +243,7 @@ impl Cluster {
     /// stretched, so that nothing moves during an upgrade.
     pub async fn engine_ends(&self, keeps_containers: bool) {
         let Some(active) = self.active() else { return };
-        let agents = self
-            .running()
-            .as_mut()
-            .map(|running| std::mem::take(&mut running.agents));
-        agents.unwrap_or_default().shutdown().await;
+        self.stop_agents().await;
         if keeps_containers {
             step_away(&active).await;
         }
@@ -356,6 +353,14 @@ impl Cluster {
         agents.spawn(crate::schedule::run(Arc::clone(active)));
         agents.spawn(upkeep::run(self.this.clone(), Arc::clone(active)));
         agents
+    }
+
+    async fn stop_agents(&self) {
+        let agents = self
+            .running()
+            .as_mut()
+            .map(|running| std::mem::take(&mut running.agents));
+        agents.unwrap_or_default().shutdown().await;
     }
 
     /// Starts everything of a host that belongs to a cluster.

@@ -149,6 +149,7 @@ impl Entrance {
         match (path.as_str(), &caller.host) {
             (JOIN, _) => {
                 let host = join::Host {
+                    id: &self.host.id,
                     own: &self.host.name(),
                     key: &self.host.key,
                     authority: self.authority()?,

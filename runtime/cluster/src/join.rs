@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_sdk::{EtcdClient, GetOptions};
+use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
+use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,10 +17,11 @@ use crate::agent::{memory, now, write_host};
 use crate::authority::Pair;
 use crate::exchange::consult;
 use crate::refusal::Refusal;
-use crate::state::{View, place};
+use crate::schedule::is_conflict;
+use crate::state::{Confirmed, View, place};
 use crate::token::Token;
 use crate::ways::call_stranger;
-use berth_scheduler::keys::of as key;
+use berth_scheduler::keys::{membership, of as key};
 
 /// The requests at the entrance.
 pub(crate) const JOIN: &str = "/join";
@@ -160,6 +162,7 @@ async fn hears(place: &str, password: &str) -> io::Result<bool> {
 /// What the host that takes others in knows.
 #[derive(Debug)]
 pub(crate) struct Host<'a> {
+    pub(crate) id: &'a str,
     pub(crate) own: &'a str,
     pub(crate) key: &'a str,
     pub(crate) authority: Pair,
@@ -179,15 +182,8 @@ pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admiss
     }
     check_clock(host.own, now(), applicant.time)?;
     check_ways(host.own, &applicant).await?;
-    let document = HostDocument {
-        name: free_name(&host.view, &asked.id, &asked.name),
-        since: now(),
-        is_member: false,
-        ..asked.clone()
-    };
-    let certificate = host.authority.sign(&document.id, &applicant.public_key)?;
-    let written = write_host(host.store, &document, true).await;
-    written.map_err(|error| Refusal::unavailable(format!("the cluster's store: {}", error.chain())))?;
+    let certificate = host.authority.sign(&asked.id, &applicant.public_key)?;
+    let document = register(&host, asked).await?;
     tracing::info!(
         host = document.name,
         address = document.address,
@@ -200,6 +196,46 @@ pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admiss
         host: document,
         entrances: host.view.members(""),
     })
+}
+
+/// Adds a host under a free name. The write fails if another host has joined meanwhile, or if this one has left.
+async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument, Refusal> {
+    let failed = |error: SdkError| Refusal::unavailable(format!("the cluster's store: {}", error.chain()));
+    loop {
+        let state = Confirmed::read(host.store).await.map_err(failed)?;
+        if !state.hosts.contains_key(host.id) {
+            return Err(Refusal::unavailable(format!("{} has left the cluster", host.own)));
+        }
+        let document = HostDocument {
+            name: free_name(&state, &asked.id, &asked.name),
+            since: now(),
+            is_member: false,
+            ..asked.clone()
+        };
+        let still_here = Condition {
+            key: key("hosts", host.id),
+            prev_exist: Some(true),
+            ..Condition::default()
+        };
+        let text = serde_json::to_string(&document).unwrap_or_default();
+        let transaction = Transaction {
+            conditions: vec![state.no_host_joined(), still_here],
+            writes: vec![
+                Write::set(key("hosts", &document.id), text),
+                Write::set(membership(), &document.id),
+            ],
+        };
+        let written = match host.store.transaction(&transaction).await {
+            Err(error) if error.knows_no_transactions() => write_host(host.store, &document, true).await,
+            written => written.map(drop),
+        };
+        match written {
+            Ok(()) => return Ok(document),
+            // Another host was faster. The connection's timeout bounds the attempts.
+            Err(error) if is_conflict(&error) => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
 }
 
 async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), Refusal> {

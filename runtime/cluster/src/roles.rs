@@ -24,6 +24,18 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
     fn change(&self, to: StoreRole) -> Working<'_, ()>;
 
+    /// Sets aside the data saved by an earlier join, so that a later `leave` does not take it for that of the next join.
+    ///
+    /// # Errors
+    /// When the directory cannot be renamed.
+    fn retire_saved_store(&self) -> Result<(), Refusal>;
+
+    /// Whether the store's directory holds a member's data, with the host's own data saved beside it.
+    fn has_saved_store(&self) -> bool;
+
+    /// The directories that were set aside since the last call.
+    fn take_set_aside(&self) -> Vec<PathBuf>;
+
     /// Whether the other members have removed the member of this host.
     fn was_removed(&self) -> bool;
 
@@ -51,13 +63,15 @@ pub struct Advertised {
 /// What the store of a host is.
 #[derive(Debug, Clone)]
 pub enum StoreRole {
-    /// A member by itself. With `false` it begins anew, or with what it had before it joined: its data belongs to the cluster.
-    Alone(bool),
+    /// A store by itself, with the data that it has now.
+    Alone,
+    /// A store by itself, with the data that it had before the host joined. A member's data is set aside.
+    Restored,
     /// A member of the cluster's store.
     Member(MemberSettings),
     /// None: the addresses for clients are free for a [`crate::Relay`].
     Nothing,
-    /// The same for a member that was removed: its data is put away, and the host has what it had before it joined.
+    /// The same for a member that was removed: its data is set aside, and the host has what it had before it joined.
     Removed,
 }
 

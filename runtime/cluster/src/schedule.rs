@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_scheduler::Scheduler;
-use berth_sdk::EtcdClient;
+use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::transaction::Transaction;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -27,6 +28,14 @@ pub(crate) enum Fate {
     Refused,
     /// Nobody knows.
     Unknown,
+}
+
+/// Whether a transaction was rejected because the keys are no longer as they were read.
+pub(crate) fn is_conflict(error: &SdkError) -> bool {
+    matches!(
+        error.store_code(),
+        Some(COMPARE_FAILED | KEY_NOT_FOUND | KEY_EXISTS)
+    )
 }
 
 impl Active {

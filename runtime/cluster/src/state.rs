@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_discovery::follow::{EventOrGap, Events, missing_at};
-use berth_scheduler::State;
-use berth_sdk::{EtcdClient, Failures, KeysCall};
+use berth_scheduler::{State, keys};
+use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
 use berth_wire::etcd::Node;
+use berth_wire::transaction::Condition;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -148,6 +149,45 @@ async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
         Err(failures) => missing_at(&failures)
             .map(|index| (Node::default(), index))
             .ok_or(failures),
+    }
+}
+
+/// The state as a majority of the members confirms it now. Every destructive decision rests on this, not on the followed view,
+/// which may be stale or not yet synced.
+#[derive(Debug)]
+pub(crate) struct Confirmed {
+    view: View,
+    /// The index of [`keys::membership`], if that key exists.
+    membership: Option<u64>,
+}
+
+impl Deref for Confirmed {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl Confirmed {
+    /// Makes a quorum read.
+    pub(crate) async fn read(store: &EtcdClient) -> Result<Self, SdkError> {
+        let (listing, index) = list(store).await.map_err(Failures::into_error)?;
+        let membership = listing.nodes.iter().find(|node| node.key == keys::membership());
+        Ok(Self {
+            membership: membership.map(|node| node.modified_index),
+            view: View::of(listing, index, &View::default()),
+        })
+    }
+
+    /// Holds as long as no host has joined since the read.
+    pub(crate) fn no_host_joined(&self) -> Condition {
+        Condition {
+            key: keys::membership(),
+            prev_exist: self.membership.is_none().then_some(false),
+            prev_index: self.membership,
+            prev_value: None,
+        }
     }
 }
 

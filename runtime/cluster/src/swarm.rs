@@ -43,6 +43,14 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
         .map_err(|error| Refusal::wrong(format!("the request cannot be read: {error}")))
 }
 
+/// Whether a query parameter is true, by the rules of Docker's API.
+fn flag(query: &str, name: &str) -> bool {
+    let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.any(|(known, value)| {
+        known == name && !["", "0", "no", "false", "none"].contains(&value.to_ascii_lowercase().as_str())
+    })
+}
+
 /// What clients look for in the answer of a host without a cluster.
 fn no_cluster() -> Refusal {
     Refusal::unavailable(
@@ -59,14 +67,10 @@ impl Cluster {
             ("POST", ["swarm", "join"]) => {
                 async { self.join(&read::<JoinRequest>(body)?).await.and_then(found) }.await
             }
-            ("POST", ["swarm", "leave"]) => self
-                .leave(
-                    ["force=1", "force=true", "force=True"]
-                        .iter()
-                        .any(|word| query.contains(word)),
-                )
-                .await
-                .map(|()| Value::Null),
+            ("POST", ["swarm", "leave"]) => {
+                let set_aside = self.leave(flag(query, "force")).await;
+                set_aside.map(|directories| json!({ "KeptStores": directories }))
+            }
             _ if self.active().is_none() => match path {
                 ["berth", "hosts"] => found(self.rows()),
                 ["berth", "placements", ..] => Ok(json!([])),
@@ -79,17 +83,14 @@ impl Cluster {
             ("GET", ["swarm"]) => self.swarm().await,
             // Nothing of a Swarm's settings counts here but the wish for another token.
             ("POST", ["swarm", "update"]) => {
-                match query.contains("Token=true") || query.contains("Token=1") {
+                match flag(query, "rotateWorkerToken") || flag(query, "rotateManagerToken") {
                     true => self.token(true).await.map(|_| Value::Null),
                     false => Ok(Value::Null),
                 }
             }
             ("GET", ["nodes"]) => found(self.rows().iter().map(node).collect::<Vec<_>>()),
             ("GET", ["nodes", id]) => self.row(id).map(|row| node(&row)),
-            ("DELETE", ["nodes", id]) => self
-                .remove(id, query.contains("force="))
-                .await
-                .map(|()| Value::Null),
+            ("DELETE", ["nodes", id]) => self.remove(id, flag(query, "force")).await.map(|()| Value::Null),
             ("GET", ["berth", "hosts"]) => found(self.rows_with_votes().await),
             _ => self.steer(method, path, body).await.transpose()?,
         };

@@ -5,6 +5,7 @@
 //! | `hosts/HOST`, `leases/HOST`, `status/HOST` | what a host is, that it is there, what it has | its agent |
 //! | `registrations/HOST` | the key of the lease on which its services hang | its announcer |
 //! | `settings/HOST`, `strategy` | what an operator has said | any host |
+//! | `membership` | the host that joined last; a condition for writes that depend on the list of hosts | the host that admits it |
 //! | `scheduler` | which host schedules; its index is the term | that host |
 //! | `containers/ID/request`, `order` | what a client asked for; where `rebalance` wants it | the host that was asked |
 //! | `containers/ID/place`, `plan` | its host; why, and what it waits for | the scheduler |
@@ -27,6 +28,12 @@ pub fn of(kind: &str, id: &str) -> String {
 #[must_use]
 pub fn scheduler() -> String {
     format!("{DIRECTORY}/scheduler")
+}
+
+/// The key that changes whenever a host joins.
+#[must_use]
+pub fn membership() -> String {
+    format!("{DIRECTORY}/membership")
 }
 
 /// The key with the strategy.

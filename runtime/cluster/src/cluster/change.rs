@@ -1,18 +1,18 @@
-//! `up`, `join` and `leave`.
+//! `up` and `join`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use berth_sdk::{DeleteOptions, EtcdClient, GetOptions, SdkError, SetOptions};
-use berth_wire::cluster::{DIRECTORY, HostDocument, JoinRequest};
+use berth_sdk::{GetOptions, SetOptions};
+use berth_wire::cluster::JoinRequest;
 use berth_wire::etcd::Node;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::place::{first_address, place, with_port};
-use super::{Active, Cluster, listen, random_word};
+use super::{Cluster, listen, random_word};
 use crate::agent::{now, write_host};
 use crate::authority::{create, new_key};
 use crate::join::{Admission, Applicant, PORT, address_towards, apply, describe, say};
@@ -75,7 +75,7 @@ impl Cluster {
         self.folder.write(IDENTITY, &(secret + &certificate))?;
         let begun = self.found(&own, listener).await;
         if begun.is_err() {
-            self.fall_back(true).await;
+            self.fall_back(StoreRole::Alone).await;
         }
         begun.map(|()| own.id)
     }
@@ -83,6 +83,7 @@ impl Cluster {
     async fn found(&self, own: &OwnHost, listener: TcpListener) -> Result<(), Refusal> {
         let role = StoreRole::Member(self.member_settings(own, None));
         self.half.change(role).await?;
+        self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
         self.begin(own.clone(), listener).await?;
         self.announce_host().await?;
@@ -114,37 +115,14 @@ impl Cluster {
         }
     }
 
-    /// Tells the others nothing more.
-    fn fall_silent(&self) {
-        if let Some(running) = self.running().as_mut() {
-            running.agents.abort_all();
-        }
-    }
-
-    /// The host stays after all.
-    async fn begin_again(&self, own: OwnHost) {
-        *self.running() = None;
-        let begun = async {
-            let listener = listen(&own).await?;
-            self.begin(own, listener).await?;
-            self.announce_host().await
-        };
-        if let Err(refusal) = begun.await {
-            tracing::error!(
-                error = refusal.message,
-                "the host could not go back to its cluster: start berth again"
-            );
-        }
-    }
-
     /// This host belongs to no cluster, whatever was begun.
-    async fn fall_back(&self, keeps: bool) {
+    pub(super) async fn fall_back(&self, role: StoreRole) {
         self.stop_relay().await;
         *self.running() = None;
         self.deadlines.send_modify(BTreeMap::clear);
         for failed in [
             self.folder.remove(),
-            self.half.change(StoreRole::Alone(keeps)).await,
+            self.half.change(role).await,
             self.half.advertise(None).await,
         ]
         .into_iter()
@@ -255,7 +233,7 @@ impl Cluster {
         };
         let begun = self.enter(&own, listener, kept).await;
         if begun.is_err() {
-            self.fall_back(true).await;
+            self.fall_back(StoreRole::Alone).await;
         }
         begun
     }
@@ -267,6 +245,7 @@ impl Cluster {
         kept: BTreeMap<String, Node>,
     ) -> Result<(), Refusal> {
         self.half.change(StoreRole::Nothing).await?;
+        self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
         self.begin(own.clone(), listener).await?;
         self.announce_host().await?;
@@ -344,105 +323,6 @@ impl Cluster {
         }
         Ok(())
     }
-
-    /// Removes another host, which will not come back, or has to join anew.
-    pub(crate) async fn forget(&self, host: &HostDocument) -> Result<(), Refusal> {
-        let _changing = self.changing.lock().await;
-        let active = self.active().ok_or_else(not_in_one)?;
-        if host.is_member {
-            self.remove_member(&active, &host.name).await?;
-        }
-        let removed = remove_documents(&active.store, &host.id).await;
-        removed.map_err(|error| Refusal::unavailable(format!("the cluster's store: {}", error.chain())))?;
-        tracing::info!(host = host.name, "a host was removed from the cluster");
-        Ok(())
-    }
-
-    /// Leaves the cluster. Containers go on; the host has a store of its own again.
-    ///
-    /// # Errors
-    /// When the others cannot be told, unless it leaves `by_force`.
-    pub async fn leave(&self, by_force: bool) -> Result<(), Refusal> {
-        let _changing = self.changing.lock().await;
-        let active = self.active().ok_or_else(not_in_one)?;
-        let own = active.own();
-        let is_last = active.view.borrow().hosts.keys().all(|id| *id == own.id);
-        let everything = DeleteOptions {
-            recursive: true,
-            ..DeleteOptions::default()
-        };
-        if is_last {
-            // Without a host nobody needs them; the other keys stay.
-            drop(active.store.delete(DIRECTORY, &everything).await);
-            self.fall_back(true).await;
-            return Ok(());
-        }
-        self.fall_silent();
-        let left = async {
-            let told = async {
-                release_containers(&active).await?;
-                remove_documents(&active.store, &own.id).await
-            };
-            told.await.map_err(|error| {
-                Refusal::unavailable(format!(
-                    "the cluster's store does not answer, and would go on with this host: {}. If the others have removed it or are \
-                     gone: berth leave --force",
-                    error.chain()
-                ))
-            })?;
-            if own.is_member {
-                self.remove_member(&active, &own.name).await
-            } else {
-                Ok(())
-            }
-        };
-        match left.await {
-            Ok(()) => {}
-            Err(refusal) if by_force => tracing::warn!(
-                reason = refusal.message,
-                "the host leaves without a word to the others"
-            ),
-            Err(refusal) => {
-                self.begin_again(own).await;
-                return Err(refusal);
-            }
-        }
-        // A gateway has never touched its own store.
-        self.fall_back(!own.is_member).await;
-        Ok(())
-    }
-}
-
-/// The containers that the cluster has placed on a host become its own: else they would run on, and be started elsewhere too.
-async fn release_containers(active: &Active) -> Result<(), SdkError> {
-    let view = std::sync::Arc::clone(&active.view.borrow());
-    let own = view
-        .containers
-        .iter()
-        .filter(|(id, one)| one.host() == Some(&active.id) && active.records.get(id).is_some());
-    for (id, _) in own {
-        let everything = DeleteOptions {
-            recursive: true,
-            ..DeleteOptions::default()
-        };
-        match active.store.delete(&key("containers", id), &everything).await {
-            Err(error) if !error.is_store_refusal() => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
-    }
-    Ok(())
-}
-
-/// Removes what the store has of a host. Without the last of it the host is none any more.
-async fn remove_documents(store: &EtcdClient, id: &str) -> Result<(), SdkError> {
-    for kind in ["leases", "status", "settings", "hosts"] {
-        match store.delete(&key(kind, id), &DeleteOptions::default()).await {
-            Err(error) if error.store_code().is_none() => return Err(error),
-            // It may be gone already.
-            Ok(_) | Err(_) => {}
-        }
-    }
-    Ok(())
 }
 
 /// Asks to be taken in. Meanwhile both ports of this host answer whoever tries whether it is reached.

@@ -169,13 +169,18 @@ impl Cluster {
         if !self.half.was_removed() {
             return Ok(());
         }
+        tracing::warn!("the other members have removed this one: the host is a gateway now");
+        self.become_gateway(active).await
+    }
+
+    /// Goes on without the member of this host, which was removed from the store.
+    pub(super) async fn become_gateway(&self, active: &Active) -> Result<(), Refusal> {
         active.change_own(|own| own.is_member = false)?;
         active.folder.remove_file(AUTHORITY_KEY)?;
         if let Some(running) = self.running().as_ref() {
             running.store_at.send_replace(None);
         }
         self.half.change(StoreRole::Removed).await?;
-        tracing::warn!("the others have replaced the member of this host: its store is a gateway now");
         if self
             .running()
             .as_ref()

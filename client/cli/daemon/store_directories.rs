@@ -1,0 +1,120 @@
+//! The store's data directory and its siblings while a host joins and leaves clusters. Data is renamed, never deleted.
+//!
+//! | directory | holds |
+//! |---|---|
+//! | `store` | the data of the store that runs, or of a gateway's own store |
+//! | `store.before-join` | the host's own data, while `store` is a member of a cluster |
+//! | `store.left-N` | data that no store uses any more; only an operator removes it |
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::Context;
+
+#[derive(Debug)]
+pub(super) struct StoreDirectories {
+    current: PathBuf,
+    saved: PathBuf,
+    /// Directories that were set aside and not yet reported to a client.
+    set_aside: Mutex<Vec<PathBuf>>,
+}
+
+impl StoreDirectories {
+    pub(super) fn new(current: PathBuf) -> Self {
+        Self {
+            saved: current.with_extension("before-join"),
+            current,
+            set_aside: Mutex::default(),
+        }
+    }
+
+    pub(super) fn has_saved(&self) -> bool {
+        self.saved.exists()
+    }
+
+    /// Frees the data directory for a new member. If an interrupted attempt has saved the host's data already, the directory holds
+    /// that attempt's member.
+    pub(super) fn save(&self) -> anyhow::Result<()> {
+        if self.has_saved() {
+            self.put_aside(&self.current)
+        } else {
+            rename(&self.current, &self.saved)
+        }
+    }
+
+    /// Undoes [`Self::save`] when the new member did not start. It never had a vote or a client, so its files are removed.
+    pub(super) fn undo_save(&self) -> anyhow::Result<()> {
+        match fs::remove_dir_all(&self.current) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(error).with_context(|| format!("removing {}", self.current.display()))
+            }
+            Ok(()) | Err(_) => rename(&self.saved, &self.current),
+        }
+    }
+
+    /// Sets a member's data aside, and brings back the host's own if it had any.
+    pub(super) fn restore(&self) -> anyhow::Result<()> {
+        self.put_aside(&self.current)?;
+        rename(&self.saved, &self.current)
+    }
+
+    /// The saved data will not be restored: the host goes on with the data that it has now.
+    pub(super) fn retire_saved(&self) -> anyhow::Result<()> {
+        self.put_aside(&self.saved)
+    }
+
+    pub(super) fn take_set_aside(&self) -> Vec<PathBuf> {
+        std::mem::take(&mut self.set_aside.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn put_aside(&self, directory: &Path) -> anyhow::Result<()> {
+        if !directory.exists() {
+            return Ok(());
+        }
+        let mut names = (1_u32..).map(|number| self.current.with_extension(format!("left-{number}")));
+        let free = names.find(|name| !name.exists()).context("no free name")?;
+        rename(directory, &free)?;
+        tracing::info!(directory = %free.display(), "store data that is no longer in use was kept");
+        let mut set_aside = self.set_aside.lock().unwrap_or_else(PoisonError::into_inner);
+        set_aside.push(free);
+        Ok(())
+    }
+}
+
+/// Renames a directory durably, if it exists.
+fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let renamed = match fs::rename(from, to) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        renamed => renamed.and_then(|()| File::open(to.join(".."))?.sync_all()),
+    };
+    renamed.with_context(|| format!("renaming {} to {}", from.display(), to.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_order_of_joins_and_leaves_deletes_data() -> anyhow::Result<()> {
+        let steps = [
+            StoreDirectories::save,
+            StoreDirectories::restore,
+            StoreDirectories::retire_saved,
+        ];
+        for order in 0..27_usize {
+            let folder = tempfile::tempdir()?;
+            let directories = StoreDirectories::new(folder.path().join("store"));
+            let mut created = 0;
+            for step in [order % 3, order / 3 % 3, order / 9] {
+                if fs::create_dir(&directories.current).is_ok() {
+                    created += 1;
+                }
+                steps[step](&directories)?;
+                assert_eq!(fs::read_dir(folder.path())?.count(), created, "order {order}");
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! `berth leave` and repeated joins: no record and no key is lost, and a refused command changes nothing.
+
+use berth_harness::{Hosts, need_root, request_unix, until};
+
+use crate::{PATIENCE, berth, door, expect_key, expect_voters, listed, put, sleeper};
+
+fn join(hosts: &Hosts, at: u8, cluster: u8) {
+    let line = hosts.berth(cluster, &["up"]).ok().to_owned();
+    let token = line.trim_start_matches("berth join ");
+    hosts.berth(at, &["join", "--drop-keys", token]).ok();
+}
+
+#[test]
+fn a_host_that_has_not_synced_does_not_take_itself_for_the_last_one() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 4);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    sleeper(&door(&hosts, 0), "web", "-e constraint:node==host1").ok();
+    hosts.power_off(3);
+    hosts.begin(3, "host3");
+    hosts
+        .berth(3, &["leave"])
+        .refused("the host stays in its cluster");
+    hosts.lan.heal();
+    hosts.berth(3, &["leave"]).ok();
+    assert!(hosts.process(0).stop().success());
+    hosts.begin(0, "host0");
+    until("the three other hosts", PATIENCE, || {
+        (listed(&hosts, 0).len() == 3).then_some(())
+    });
+    assert!(hosts.berth(0, &["why", "web"]).stdout.contains("placed on host1"));
+}
+
+#[test]
+fn the_keys_of_a_last_host_survive_its_next_cluster() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    put(&hosts, 0, "precious", "1");
+    hosts.berth(0, &["leave"]).ok();
+    hosts.berth(1, &["leave"]).ok();
+    expect_key(&hosts, 1, "precious", "1");
+    join(&hosts, 1, 0);
+    until("host1 to be a member", PATIENCE, || {
+        let rows = listed(&hosts, 0);
+        rows.iter()
+            .all(|row| row["host"]["is_member"] == true)
+            .then_some(())
+    });
+    put(&hosts, 1, "precious", "2");
+    let left = hosts.berth(1, &["leave"]);
+    left.ok();
+    let (_, kept) = left.stderr.trim().rsplit_once("is kept in ").unwrap();
+    assert!(std::path::Path::new(kept).join("member").exists(), "{left:?}");
+    expect_key(&hosts, 1, "precious", "1");
+}
+
+#[test]
+fn a_refused_leave_changes_nothing() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    hosts.berth(0, &["hosts", "label", "host1", "storage=ssd"]).ok();
+    let flags = "--restart always -l berth.single=true -e constraint:node==host1";
+    sleeper(&door(&hosts, 0), "one", flags).ok();
+    let own = hosts.docker(1).remove(0);
+    let process = || own.ok(&["inspect", "-f", "{{.State.Pid}}", "one"]);
+    let before = process();
+    hosts.process(2).kill();
+    until("host2 to be lost", PATIENCE, || {
+        listed(&hosts, 1)[2]["silent"].is_u64().then_some(())
+    });
+    // host0 would be left without a majority.
+    let refused = hosts.berth(1, &["leave"]);
+    refused.refused("the host stays in its cluster");
+    refused.refused("silent members: host2");
+    let row = listed(&hosts, 0).remove(1);
+    assert_eq!(row["settings"]["labels"]["storage"], "ssd", "{row}");
+    assert_eq!(row["has_vote"], true, "{row}");
+    assert_eq!(process(), before);
+}
+
+#[test]
+fn a_restarted_member_without_a_majority_leaves_by_force() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    (0..3).for_each(|at| hosts.process(at).kill());
+    hosts.begin(1, "host1");
+    hosts.berth(1, &["leave", "--force"]).ok();
+    put(&hosts, 1, "alone", "yes");
+}
+
+/// docker-py sends `force=False`.
+#[test]
+fn a_live_host_is_removed_only_by_force() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    let remove = |query: &str| {
+        let target = format!("/v1.44/nodes/host1{query}");
+        let response = request_unix(&hosts.path(0, "berth.sock"), "DELETE", &target, &[], b"");
+        response.unwrap().status
+    };
+    for query in ["", "?force=False", "?force=0", "?force=", "?reinforce=1"] {
+        assert_eq!(remove(query), 400, "{query}");
+    }
+    assert_eq!(remove("?force=True"), 200);
+}
