@@ -24,14 +24,22 @@ fn mended(out: &mut Vec<u8>, bytes: &[u8]) {
 /// So many bytes are looked at in one step of the processor.
 const BLOCK: usize = 16;
 
-/// Whether no byte may need an escape. Without a branch, so that the compiler uses vectors.
+/// Whether no byte may need an escape. Without a branch, so that the compiler uses vectors; and without iterators, with which an
+/// unoptimized build spends most of a large response here.
 fn is_plain(block: &[u8; BLOCK]) -> bool {
-    let is_special = |byte: u8| {
-        [b'"', b'\\', b'<', b'>', b'&', 0xe2]
-            .iter()
-            .fold(byte < 0x20, |is, one| is | (byte == *one))
-    };
-    !block.iter().fold(false, |any, byte| any | is_special(*byte))
+    let (mut any, mut at) = (false, 0);
+    while at < BLOCK {
+        let byte = block[at];
+        any |= (byte < 0x20)
+            | (byte == b'"')
+            | (byte == b'\\')
+            | (byte == b'<')
+            | (byte == b'>')
+            | (byte == b'&')
+            | (byte == 0xe2);
+        at += 1;
+    }
+    !any
 }
 
 /// Copies runs of plain bytes at a time.
