@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_harness::{Leftovers, Process, Scratch, need_root, run, until};
@@ -12,12 +11,6 @@ use crate::berth;
 
 /// Longest a demo may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The interfaces that a demo leaves are told by their names: two demos at a time would see each other's.
-fn alone() -> MutexGuard<'static, ()> {
-    static DEMO: Mutex<()> = Mutex::new(());
-    DEMO.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The demo's temporary directory is made below this one, so that leftovers can be told from others'.
 fn demo(scratch: &Scratch, flags: &[&str]) -> Command {
@@ -48,7 +41,6 @@ fn expect_clean(scratch: &Scratch) {
 #[test]
 fn the_demo_shows_every_step_and_leaves_nothing() {
     need_root();
-    let _alone = alone();
     let scratch = Scratch::new();
     let before = network();
     let finished = run(&mut demo(&scratch, &["--ttl", "3"]), PATIENCE);
@@ -64,7 +56,6 @@ fn the_demo_shows_every_step_and_leaves_nothing() {
 #[test]
 fn an_interrupted_demo_leaves_nothing() {
     need_root();
-    let _alone = alone();
     let scratch = Scratch::new();
     let before = network();
     let mut process = Process::start(&mut demo(&scratch, &["--keep"]), &scratch.join("demo.log"));
@@ -86,7 +77,6 @@ fn an_interrupted_demo_leaves_nothing() {
 #[test]
 fn a_killed_demo_leaves_nothing() {
     need_root();
-    let _alone = alone();
     for moment in [30, 120, 250, 500, 900, 1_600, 3_000] {
         let scratch = Scratch::new();
         let before = network();
@@ -109,7 +99,6 @@ fn a_killed_demo_leaves_nothing() {
 #[test]
 fn a_demo_that_is_killed_while_a_server_starts_leaves_nothing() {
     need_root();
-    let _alone = alone();
     for step in 0..20 {
         let scratch = Scratch::new();
         let mut process = demo(&scratch, &["--ttl", "2"])

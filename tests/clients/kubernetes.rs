@@ -295,17 +295,22 @@ fn expect_all(ledger: &Ledger, maps: &[String]) {
     println!("the watch told all {events} versions, each once");
 }
 
+/// The folder with kube-apiserver and kubectl, built from Debian's sources.
+pub(crate) fn programs() -> PathBuf {
+    installed_within("kubernetes-debian-12", LONGEST_BUILD, |folder| {
+        let mut script = Command::new(source("kubernetes.sh"));
+        script.arg(folder);
+        script
+    })
+}
+
 #[test]
 fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
     if !is_full_run("Kubernetes' apiserver") {
         return;
     }
     need(GO, "golang-go");
-    let programs = installed_within("kubernetes-debian-12", LONGEST_BUILD, |folder| {
-        let mut script = Command::new(source("kubernetes.sh"));
-        script.arg(folder);
-        script
-    });
+    let programs = programs();
     in_own_network(|| {
         let mut members = Members::start();
         let kubernetes = Kubernetes::new(&programs, &members);

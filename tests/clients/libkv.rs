@@ -1,6 +1,6 @@
 //! libkv's own suite for etcd, through the official Go client: what Swarm, Docker's networks and Traefik stand on.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_harness::run;
 
@@ -12,10 +12,15 @@ const SUITE: &str = "/usr/share/gocode/src/github.com/docker/libkv/store/etcd/et
 /// The port that the suite has written into it.
 const SUITES_PORT: u16 = 4001;
 
+/// The compiled suite.
+pub(crate) fn suite() -> PathBuf {
+    go_tests("libkv", Path::new(SUITE).parent().unwrap(), &[])
+}
+
 #[test]
 fn libkv_passes_its_own_suite() {
     need(SUITE, "golang-github-docker-libkv-dev");
-    let suite = go_tests("libkv", Path::new(SUITE).parent().unwrap(), &[]);
+    let suite = suite();
     in_own_network(|| {
         let server = Server::start_on(SUITES_PORT);
         let mut suite = clean(&suite, server.folder());

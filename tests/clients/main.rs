@@ -33,3 +33,4 @@ mod projects;
 mod python;
 mod rust_crate;
 mod server;
+mod setup;

@@ -39,11 +39,7 @@ impl Release {
 
     /// etcd 3.5, with etcdutl.
     fn of_debian_13() -> Self {
-        let unpacked = installed("etcd-debian-13", |folder| {
-            let mut script = Command::new(source("debian13.sh"));
-            script.arg(folder).args(["etcd-server", "etcd-client"]);
-            script
-        });
+        let unpacked = newer_etcd();
         Self {
             folder: unpacked.join("usr/bin"),
             restorer: "etcdutl",
@@ -493,4 +489,13 @@ fn a_lease_lives_while_etcd_has_it(etcd: &Client, ours: &Client) {
     });
     assert!(is_there());
     etcd.ok("lease revoke 9");
+}
+
+/// The unpacked packages of etcd 3.5.
+pub(crate) fn newer_etcd() -> PathBuf {
+    installed("etcd-debian-13", |folder| {
+        let mut script = Command::new(source("debian13.sh"));
+        script.arg(folder).args(["etcd-server", "etcd-client"]);
+        script
+    })
 }

@@ -1,5 +1,6 @@
 //! node-etcd: keys, conditions, and its watcher that resumes by itself. The scripts stand in `node/`.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use berth_harness::run;
@@ -13,10 +14,9 @@ const NPM: &str = "/usr/bin/npm";
 /// The client, at one version.
 const PIN: &str = "node-etcd@7.0.0";
 
-fn script(name: &str) {
-    need(NODE, "nodejs");
-    need(NPM, "npm");
-    let library = installed("node-etcd-7.0.0", |folder| {
+/// The folder with node-etcd.
+pub(crate) fn library() -> PathBuf {
+    installed("node-etcd-7.0.0", |folder| {
         let mut npm = Command::new(NPM);
         npm.args([
             "install",
@@ -29,7 +29,13 @@ fn script(name: &str) {
         .arg(folder)
         .arg(PIN);
         npm
-    });
+    })
+}
+
+fn script(name: &str) {
+    need(NODE, "nodejs");
+    need(NPM, "npm");
+    let library = library();
     in_own_network(|| {
         let server = Server::start();
         let mut node = clean(NODE, server.folder());

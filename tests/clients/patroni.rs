@@ -25,7 +25,7 @@ const LONGEST_BOOTSTRAP: Duration = Duration::from_secs(60);
 pub(crate) const SLACK: Duration = Duration::from_secs(LOOP + 5);
 /// What the first process of a node does. The node has namespaces of its own: when this shell is killed, the kernel
 /// kills the rest with it, as a power cut would, and the shared memory that a killed PostgreSQL leaves goes too.
-const NODE: &str = "mount -t tmpfs none /dev/shm && runuser -u postgres -- /usr/bin/patroni \"$0\"; exit $?";
+const NODE: &str = "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
 
 /// The folder of PostgreSQL's programs, whatever its version.
 pub(crate) fn postgresql() -> PathBuf {
@@ -60,7 +60,7 @@ impl Node {
         fs::create_dir(&folder).unwrap();
         let owner = run(
             clean("/usr/bin/chown", server.folder())
-                .arg("postgres:")
+                .arg("nobody:")
                 .arg(&folder),
             SHORT,
         );

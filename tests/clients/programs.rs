@@ -2,13 +2,11 @@
 //! of the caller's settings.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use berth_harness::{Finished, full, run};
+use berth_harness::{Finished, full, run, skip};
 
 /// Longest time of an installation: a registry's answer and a build of everything on a busy machine.
 const LONGEST_INSTALL: Duration = Duration::from_secs(400);
@@ -20,9 +18,6 @@ pub(crate) const LONG: Duration = Duration::from_secs(60);
 pub(crate) const GO: &str = "/usr/bin/go";
 /// Where Debian has the sources of etcd.
 pub(crate) const ETCD_SOURCES: &str = "/usr/share/gocode/src/go.etcd.io/etcd";
-
-/// One installation at a time: the registries' clients share their caches.
-static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// A file of this suite.
 pub(crate) fn source(name: &str) -> PathBuf {
@@ -46,13 +41,19 @@ pub(crate) fn need(file: &str, package: &str) {
     );
 }
 
-/// Whether this is the full run. If not, it says that `what` is left out, past the runner, which hides what tests print.
+/// Whether this is the full run; otherwise the test is skipped.
 pub(crate) fn is_full_run(what: &str) -> bool {
     if !full() {
-        let words = format!("skipped without BERTH_TEST_FULL=1: {what}\n");
-        std::io::stderr().write_all(words.as_bytes()).unwrap();
+        skip(&format!("{what}, without BERTH_TEST_FULL=1"));
     }
     full()
+}
+
+/// Keeps other tests, which are other processes, from doing the same until the file is dropped.
+fn lock(name: &str) -> fs::File {
+    let file = fs::File::create(kept("locks").join(name)).unwrap();
+    file.lock().unwrap();
+    file
 }
 
 /// A command with a clean environment: no proxy, no endpoint, no credential of the caller.
@@ -74,9 +75,8 @@ pub(crate) fn install(what: &str, command: &mut Command) -> Finished {
 }
 
 fn install_within(what: &str, limit: Duration, command: &mut Command) -> Finished {
-    let _one = INSTALLING
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    // The package managers share their caches.
+    let _lock = lock("installing");
     let finished = run(command.stdin(std::process::Stdio::null()), limit);
     assert_eq!(
         finished.code, 0,
@@ -117,21 +117,16 @@ pub(crate) fn installed_within(
     limit: Duration,
     command: impl FnOnce(&Path) -> Command,
 ) -> PathBuf {
-    static ONCE: Mutex<()> = Mutex::new(());
-    let _once = ONCE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _lock = lock(name);
     let parent = kept("installed");
     let complete = parent.join(name);
     if complete.exists() {
         return complete;
     }
-    let making = parent.join(format!("{name}.{}", std::process::id()));
+    let making = parent.join(format!("{name}.partial"));
     let _ = fs::remove_dir_all(&making);
     fs::create_dir_all(&making).unwrap();
     install_within(name, limit, &mut command(&making));
-    if fs::rename(&making, &complete).is_err() {
-        assert!(complete.exists(), "{} could not get its name", making.display());
-        // Another run was faster; its copy is the same.
-        fs::remove_dir_all(&making).unwrap();
-    }
+    fs::rename(&making, &complete).unwrap();
     complete
 }

@@ -35,6 +35,15 @@ enum Client {
 
 const CLIENTS: [Client; 3] = [Client::DockerCompose, Client::Compose, Client::Berth];
 
+/// The files of a small Debian 13.
+pub(crate) fn debian_base() -> PathBuf {
+    installed("debian-13-base", |folder| {
+        let mut script = Command::new(source("debian13.sh"));
+        script.arg(folder).arg("--whole").args(BASE);
+        script
+    })
+}
+
 /// An engine that registers in a store.
 struct House {
     bench: Bench,
@@ -46,11 +55,7 @@ struct House {
 impl House {
     fn new() -> Self {
         need("/usr/bin/docker-compose", "docker-compose");
-        let base = installed("debian-13-base", |folder| {
-            let mut script = Command::new(source("debian13.sh"));
-            script.arg(folder).arg("--whole").args(BASE);
-            script
-        });
+        let base = debian_base();
         let files = Scratch::new();
         let store = Store::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &files);
         let bench = Bench::with(&["--store", &store.url()]);

@@ -1,6 +1,6 @@
 //! python-etcd and python-etcd3: keys, error classes, watches, locks and an election. The scripts stand in `python/`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use berth_harness::run;
@@ -13,17 +13,22 @@ const PYTHON: &str = "/usr/bin/python3";
 /// The client and what it stands on, each at one version.
 const PINS: &[&str] = &["python-etcd==0.4.5", "urllib3==1.26.18", "dnspython==2.6.1"];
 
-fn script(name: &str) {
-    need(PYTHON, "python3");
-    need("/usr/bin/pip3", "python3-pip");
-    let library = installed("python-etcd-0.4.5", |folder| {
+/// The folder with python-etcd.
+pub(crate) fn library() -> PathBuf {
+    installed("python-etcd-0.4.5", |folder| {
         let mut pip = Command::new(PYTHON);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
             .arg(folder)
             .args(PINS);
         pip
-    });
+    })
+}
+
+fn script(name: &str) {
+    need(PYTHON, "python3");
+    need("/usr/bin/pip3", "python3-pip");
+    let library = library();
     play(name, &library);
 }
 

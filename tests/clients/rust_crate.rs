@@ -1,6 +1,7 @@
 //! The `etcd` crate of Rust: a program of its own, outside the workspace, because the crate stands on a runtime of
 //! another age.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use berth_harness::run;
@@ -9,8 +10,8 @@ use crate::network::in_own_network;
 use crate::programs::{LONG, clean, install, kept, source};
 use crate::server::Server;
 
-#[test]
-fn the_etcd_crate_works_with_keys_watches_members_and_stats() {
+/// Builds the client, unless it is up to date.
+pub(crate) fn program() -> PathBuf {
     let target = kept("rust-etcd");
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut cargo = Command::new(program);
@@ -23,9 +24,15 @@ fn the_etcd_crate_works_with_keys_watches_members_and_stats() {
         .env_remove("RUSTFLAGS")
         .env_remove("CARGO_ENCODED_RUSTFLAGS");
     install("the etcd crate", &mut cargo);
+    target.join("debug/rust-etcd")
+}
+
+#[test]
+fn the_etcd_crate_works_with_keys_watches_members_and_stats() {
+    let program = program();
     in_own_network(|| {
         let server = Server::start();
-        let mut client = clean(target.join("debug/rust-etcd"), server.folder());
+        let mut client = clean(&program, server.folder());
         run(client.arg(server.url()), LONG).ok();
     });
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_harness::{Cluster, Response, Scratch, request_within, until};
 
 use crate::workload::put;
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// Longest wait of a watcher whose member is busy with an image, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -46,7 +46,6 @@ fn images(cluster: &Cluster, at: usize) -> usize {
 
 #[test]
 fn a_late_member_gets_an_image_and_its_watchers_an_event_or_a_401() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut flags = QUICK.to_vec();
     flags.extend(["--snapshot-count", "500"]);

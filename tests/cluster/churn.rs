@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::nemesis::{REST, pass, pick, strike, wished};
 use crate::recorder::{Recording, check, recorded};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// Members at the beginning and at the end of each change.
 const SIZE: u8 = 3;
@@ -215,7 +215,6 @@ fn members_come_and_go_among_other_faults() {
     need_root();
     let time = Duration::from_secs(wished("BERTH_FAULT_SECONDS", rounds(4, 8)));
     let seed = wished("BERTH_FAULT_SEED", 3);
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, HOSTS);
     let flags = [&QUICK[..], &["--snapshot-count", "500"]].concat();

@@ -7,7 +7,7 @@ use berth_checker::prng::Prng;
 use berth_harness::{Berth, Cluster, Scratch, need_root, rounds, until};
 
 use crate::recorder::{check, recorded};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// Kills of a leader, each followed by a start with another clock.
 const JUMPS: usize = 3;
@@ -37,7 +37,6 @@ fn set_clock(scratch: &Scratch, member: usize, offset: u64) {
 #[test]
 fn clocks_that_jump_cut_no_lease_short() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut prng = Prng::new(4, "clocks");
     for member in 0..3 {

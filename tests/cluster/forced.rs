@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Scratch, request, until};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LIMIT: Duration = Duration::from_secs(30);
 const KEYS: usize = 120;
@@ -51,7 +51,6 @@ fn fill(cluster: &Cluster, survivor: usize) -> u64 {
 
 #[test]
 fn a_survivor_goes_on_alone_with_all_that_was_answered() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -114,7 +113,6 @@ fn a_survivor_goes_on_alone_with_all_that_was_answered() {
 
 #[test]
 fn a_flag_that_stays_does_nothing_to_a_member_that_is_alone() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 1, &QUICK);
     cluster.wait_all();

@@ -11,7 +11,7 @@ use berth_harness::{Cluster, Response, Scratch, Stream, full, request_within, un
 use serde_json::{Value, json};
 
 use crate::recorder::{LAST, PATIENCE, recorded, verdict};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// A lie is told to every so manieth whom it fits.
 const EACH: u64 = 10;
@@ -389,7 +389,6 @@ fn look_for(lie: Lie, recorded_for: Duration) -> Result<String, String> {
 
 #[test]
 fn every_lie_of_a_gateway_is_found() {
-    let _turn = turn();
     let lies: Vec<_> = LIES
         .iter()
         .filter(|(lie, _)| full() || USUAL.contains(lie))

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Cluster, Scratch, request_within, rounds, until};
 
-use crate::{berth, turn};
+use crate::berth;
 
 /// An election time-out that no test waits for: whoever takes a silence for an end fails here.
 const PATIENT: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "30000"];
@@ -37,7 +37,6 @@ fn writes(cluster: &Cluster, at: usize) -> bool {
 
 #[test]
 fn a_killed_leader_is_replaced_long_before_the_time_out() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = start(&scratch);
     let mut gaps = Vec::new();
@@ -58,7 +57,6 @@ fn a_killed_leader_is_replaced_long_before_the_time_out() {
 
 #[test]
 fn a_living_leader_keeps_its_office_when_others_end() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = start(&scratch);
     let leader = cluster.leader();

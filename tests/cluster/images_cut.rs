@@ -5,10 +5,10 @@ use std::sync::atomic::AtomicBool;
 
 use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
+use crate::berth;
 use crate::images_large::{INSTALLED, LOOK, Stop, fill, look_on, put, reign};
 use crate::nemesis::wished;
 use crate::recorder::{check, recorded};
-use crate::{berth, turn};
 
 /// The way to the receiver: eight megabytes a second.
 const KILOBITS: u32 = 64_000;
@@ -86,7 +86,6 @@ fn cut_once(cluster: &Cluster, lan: &Lan, leader: usize, late: usize) {
 fn a_large_image_comes_after_a_cut_and_watchers_on_its_receiver_miss_nothing() {
     need_root();
     let bytes = usize::try_from(wished("BERTH_IMAGE_MEGABYTES", rounds(16, 24)) << 20).unwrap();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];

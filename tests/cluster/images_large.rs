@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Cluster, Response, Scratch, request_within, rounds, until};
 
+use crate::berth;
 use crate::nemesis::wished;
 use crate::workload::under_load;
-use crate::{berth, turn};
 
 /// Bytes of a value: most of what one request may have.
 const VALUE: usize = 400 << 10;
@@ -106,7 +106,6 @@ pub(crate) fn look_on(
 fn a_large_image_is_installed_without_an_election_and_under_writes() {
     let megabytes = wished("BERTH_IMAGE_MEGABYTES", rounds(6, 40));
     let bytes = usize::try_from(megabytes << 20).unwrap();
-    let _turn = turn();
     let scratch = Scratch::new();
     let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &flags);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Scratch, rounds, until};
 
 use crate::workload::under_load;
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// How often the leader is killed, and with `BERTH_TEST_FULL`.
 const KILLS: usize = 2;
@@ -41,7 +41,6 @@ fn pass(time: Duration) {
 #[test]
 fn killed_leaders_lose_no_acknowledged_write() {
     let kills = rounds(KILLS, KILLS_IN_FULL);
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &["--snapshot-count", "1000"]);
     cluster.wait_all();
@@ -80,7 +79,6 @@ fn reaches(cluster: &Cluster, at: usize, id: &str) -> bool {
 
 #[test]
 fn writes_that_cannot_leave_for_a_lost_leader_are_made_by_the_next_one() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -102,7 +100,6 @@ fn writes_that_cannot_leave_for_a_lost_leader_are_made_by_the_next_one() {
 
 #[test]
 fn a_stopped_leader_is_replaced_and_follows_when_it_goes_on() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -131,7 +128,6 @@ fn a_stopped_leader_is_replaced_and_follows_when_it_goes_on() {
 
 #[test]
 fn members_restart_one_after_the_other_and_writes_hardly_stop() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();

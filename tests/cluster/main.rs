@@ -36,18 +36,10 @@ mod v3_reports;
 mod v3_robustness;
 mod workload;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use berth_harness::Berth;
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
-}
-
-/// Members stop leading when they are not given a processor in time, so tests that measure take turns.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Times that make an election short.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_harness::{Cluster, Response, Scratch, free_port, until};
 
 use crate::workload::{put, under_load};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 fn remove(cluster: &Cluster, through: usize, at: usize) -> Response {
     let id = cluster.id(through, at);
@@ -33,7 +33,6 @@ fn check_removed(cluster: &mut Cluster, at: usize) {
 
 #[test]
 fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 1, &QUICK);
     cluster.wait_all();
@@ -72,7 +71,6 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
 
 #[test]
 fn a_dead_member_is_replaced() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -100,7 +98,6 @@ fn a_dead_member_is_replaced() {
 
 #[test]
 fn the_leader_is_removed_through_itself_and_through_another() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 4, &QUICK);
     cluster.wait_all();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Scratch, until};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -46,7 +46,6 @@ const SAMPLES: [(&str, f64); 21] = [
 
 #[test]
 fn raft_disk_and_peers_are_told_and_health_is_the_truth() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();

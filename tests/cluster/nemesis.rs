@@ -6,7 +6,7 @@ use berth_checker::prng::Prng;
 use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
 use crate::recorder::{check, recorded};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// How long a fault lasts at least, in milliseconds, and how much longer at most.
 const FAULT: (u64, u64) = (300, 1_700);
@@ -106,7 +106,6 @@ pub(crate) fn strike(cluster: &mut Cluster, lan: &Lan, hosts: &[u8], prng: &mut 
 
 fn survive(size: u8, seed: u64, time: Duration) {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, size);
     let flags = [&QUICK[..], &["--snapshot-count", "500"]].concat();

@@ -7,12 +7,11 @@ use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 use crate::nemesis::{pass, wished};
 use crate::recorder::{check, recorded};
 use crate::workload::under_load;
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 #[test]
 fn cut_off_leaders_are_replaced_and_nothing_acknowledged_is_lost() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);
@@ -60,7 +59,6 @@ const AT_LEAST_IN_FULL: usize = 200;
 #[test]
 fn a_leader_that_is_badly_heard_for_long_loses_nothing() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);

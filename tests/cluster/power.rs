@@ -8,7 +8,7 @@ use berth_harness::{Cluster, Disk, Scratch, need_root, request, rounds, until};
 
 use crate::nemesis::pass;
 use crate::recorder::{MARK, check, recorded};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// Power cuts of the whole cluster at once, and of one member.
 const CUTS: usize = 2;
@@ -27,7 +27,6 @@ fn disks(scratch: &Scratch) -> Vec<Disk> {
 #[test]
 fn power_cuts_lose_nothing_that_was_acknowledged() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut disks = disks(&scratch);
     let flags = [&QUICK[..], &["--snapshot-count", "300"]].concat();
@@ -65,7 +64,6 @@ const STALLS_IN_FULL: usize = 8;
 #[test]
 fn disks_that_stand_still_now_and_then_lose_nothing_and_do_not_stop_the_others() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let disks = disks(&scratch);
     let flags = [&QUICK[..], &["--snapshot-count", "300"]].concat();
@@ -106,7 +104,6 @@ fn disks_that_stand_still_now_and_then_lose_nothing_and_do_not_stop_the_others()
 #[test]
 fn a_leader_whose_disk_is_full_makes_way_and_comes_back() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let _disks = disks(&scratch);
     let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
@@ -136,7 +133,6 @@ const RESTS_IN_FULL: u64 = 6;
 #[test]
 fn where_all_disks_are_full_the_leader_stays_and_reads_go_on() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let disks = disks(&scratch);
     let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Process, Response, Scratch, Stream, free_port, request, until};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -51,7 +51,6 @@ fn gateway(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, Socke
 
 #[test]
 fn a_gateway_learns_the_members_streams_watches_and_outlives_members() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -203,7 +202,6 @@ fn a_write_whose_fate_is_unknown_is_not_sent_to_another_member() {
 
 #[test]
 fn readonly_lets_gets_through_and_wrong_words_are_refused() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -239,7 +237,6 @@ fn readonly_lets_gets_through_and_wrong_words_are_refused() {
 
 #[test]
 fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();

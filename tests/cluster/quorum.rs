@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Scratch, until};
 
 use crate::workload::put;
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 #[test]
 fn without_a_quorum_reads_go_on_and_writes_are_refused_in_time() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -58,7 +57,6 @@ fn without_a_quorum_reads_go_on_and_writes_are_refused_in_time() {
 
 #[test]
 fn what_comes_from_another_member_is_never_left_lying_until_the_next_tick() {
-    let _turn = turn();
     let scratch = Scratch::new();
     // Slow ticks, so that whatever waits for one is seen.
     let slow = ["--heartbeat-interval", "400", "--election-timeout", "4000"];

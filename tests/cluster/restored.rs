@@ -6,13 +6,12 @@ use std::time::Duration;
 use berth_harness::{Cluster, Process, Scratch, free_port, request, until};
 
 use crate::workload::put;
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_member_restored_from_a_backup_is_not_taken_for_one_of_the_others() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::{Dns, Process, Scratch, Zone, free_port, request, srv_zone, until};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LIMIT: Duration = Duration::from_secs(30);
 fn zone(service: &str, ports: &[u16]) -> Zone {
@@ -38,7 +38,6 @@ fn healthy(process: &mut Process, client: u16) {
 
 #[test]
 fn three_members_form_a_cluster_by_a_domain_which_counts_at_the_first_start_only() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let peers = [free_port(), free_port(), free_port()];
     let clients = [free_port(), free_port(), free_port()];
@@ -155,7 +154,6 @@ fn gateway(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, Socke
 
 #[test]
 fn gateways_find_members_by_the_records_for_clients_or_those_for_members() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
     let forming = Dns::start(zone("_etcd-server._tcp", &[peer]));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_harness::{Cluster, Scratch, request, until};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, bind};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -68,7 +68,6 @@ fn told(at: SocketAddr, name: &str) -> (u64, u64) {
 
 #[test]
 fn strangers_keep_nobody_out_and_leave_nothing_behind() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -112,7 +111,6 @@ fn strangers_keep_nobody_out_and_leave_nothing_behind() {
 
 #[test]
 fn who_says_nothing_or_too_much_is_closed_and_holds_up_nobody() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();

@@ -14,7 +14,7 @@ use berth_harness::{Cluster, Lan, Response, Scratch, V3, need_root, run, until};
 use serde_json::{Value, json};
 
 use crate::recorder::{check, recorded};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 /// Members listen here, and the doors there.
 const PEER_PORT: u16 = 2380;
@@ -118,7 +118,6 @@ impl Door {
 #[test]
 fn members_are_upgraded_one_after_the_other_to_a_newer_version_of_the_protocol() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let flags = [&QUICK[..], &["--snapshot-count", "300"]].concat();
@@ -161,7 +160,6 @@ fn transact(cluster: &Cluster, at: usize) -> Response {
 #[test]
 fn transactions_are_taken_once_the_last_member_is_upgraded() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let doors: Vec<_> = (0..3).map(|at| Door::open(&lan, at, (1, 1))).collect();
@@ -208,7 +206,6 @@ fn transactions_are_taken_once_the_last_member_is_upgraded() {
 #[test]
 fn v3_is_served_once_the_last_member_is_upgraded() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let doors: Vec<_> = (0..3).map(|at| Door::open(&lan, at, (1, 2))).collect();
@@ -239,7 +236,6 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
 #[test]
 fn a_member_that_speaks_no_known_version_is_refused_with_the_reason_and_harms_nobody() {
     need_root();
-    let _turn = turn();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let mut cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &QUICK);

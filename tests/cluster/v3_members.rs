@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Process, Scratch, V3, base64, free_port, run, until};
 use serde_json::{Value, json};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LONGEST: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_token_is_good_on_every_member_and_one_that_is_cut_off_says_so_at_once() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();
@@ -54,7 +53,6 @@ fn a_token_is_good_on_every_member_and_one_that_is_cut_off_says_so_at_once() {
 
 #[test]
 fn a_learner_stays_one_until_it_is_promoted() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 2, &QUICK);
     cluster.wait_all();
@@ -96,7 +94,6 @@ fn a_learner_stays_one_until_it_is_promoted() {
 
 #[test]
 fn a_gateway_passes_grpc_on_to_a_member_that_lives() {
-    let _turn = turn();
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
     cluster.wait_all();

@@ -9,7 +9,7 @@ use berth_harness::{
 };
 use serde_json::{Value, json};
 
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const LONGEST: Duration = Duration::from_secs(60);
 
@@ -98,7 +98,6 @@ fn work(client: &V3, key: &str) -> i64 {
 /// A kill under load (13766), of a lone member (14370), during a defragmentation (14685), during a compaction at a delete (17780).
 #[test]
 fn a_kill_loses_no_revision_and_parts_no_members() {
-    let _turn = turn();
     for size in [1, 3] {
         let scratch = Scratch::new();
         let mut cluster = start(&scratch, size);
@@ -136,7 +135,7 @@ fn a_kill_loses_no_revision_and_parts_no_members() {
 /// every member (18667).
 #[test]
 fn what_one_member_refuses_all_refuse() {
-    let (_turn, scratch) = (turn(), Scratch::new());
+    let scratch = Scratch::new();
     let mut cluster = start(&scratch, 3);
     let (leader, anybody) = (cluster.leader(), V3::new(cluster.client(cluster.leader())));
     let permission = json!({"permType": "READWRITE", "key": base64("k")});
@@ -233,7 +232,7 @@ fn watches_tell_each_event_once_and_before_its_progress() {
 #[test]
 fn watches_of_a_member_that_jumps_ahead_begin_where_they_were_asked_to() {
     need_root();
-    let (_turn, scratch) = (turn(), Scratch::new());
+    let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let flags = ["--snapshot-count", "200", "--election-timeout", "2000"];
     let cluster = Cluster::start_at(&berth(), &scratch, lan.places(), &flags);
@@ -279,7 +278,7 @@ fn watches_of_a_member_that_jumps_ahead_begin_where_they_were_asked_to() {
 /// A leader that was paused answers no read from its old state (20418).
 #[test]
 fn a_leader_that_wakes_up_reads_nothing_stale() {
-    let (_turn, scratch) = (turn(), Scratch::new());
+    let scratch = Scratch::new();
     let cluster = start(&scratch, 3);
     for round in 0..rounds(1, 10) {
         let leader = cluster.leader();

@@ -12,7 +12,7 @@ use berth_harness::{Cluster, Lan, Scratch, V3, base64, need_root, number_of, rou
 use serde_json::{Value, json};
 
 use crate::nemesis::{REST, pass, pick, strike, wished};
-use crate::{QUICK, berth, turn};
+use crate::{QUICK, berth};
 
 const KEYS: u64 = 3;
 const TTL: Duration = Duration::from_secs(1);
@@ -233,7 +233,6 @@ impl Drop for Ending<'_> {
 #[test]
 fn watches_transactions_and_leases_keep_their_promises_under_any_order_of_faults() {
     need_root();
-    let _turn = turn();
     let (seed, time) = (
         wished("BERTH_FAULT_SEED", 3),
         wished("BERTH_FAULT_SECONDS", rounds(6, 60)),

@@ -25,12 +25,6 @@ const TIME_IN_FULL: Duration = Duration::from_secs(600);
 const CONTAINERS: usize = 3;
 const CONTAINERS_IN_FULL: usize = 67;
 
-/// What an earlier run printed, to play it again; another one each time without it.
-fn seed() -> u64 {
-    let wished = std::env::var("BERTH_FAULT_SEED").ok();
-    wished.map_or_else(|| fastrand::u64(..), |text| text.parse().unwrap())
-}
-
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
 }
@@ -38,8 +32,7 @@ fn berth() -> Berth {
 #[test]
 fn names_lead_to_what_runs_whatever_fails() {
     need_root();
-    let seed = seed();
-    println!("again: BERTH_FAULT_SEED={seed}");
+    let seed = berth_harness::seed(1);
     let hosts = Hosts::start(&berth());
     let mut story = Story::new(&berth(), hosts, seed, rounds(CONTAINERS, CONTAINERS_IN_FULL));
     story.fill();

@@ -1,16 +1,12 @@
 //! The daemon under test: Berth's engine, or with `REFERENCE` in the environment the real dockerd, on which the same
 //! assertions must hold. `REFERENCE=dockerd` starts one for each test, `REFERENCE=unix:///path` takes an empty one.
 
-use std::io::Write as _;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use berth_harness::{Dockerd, Engine, Scratch};
+use berth_harness::{Dockerd, Engine, Scratch, skip};
 
 use crate::berth;
-
-static SKIPPED: AtomicUsize = AtomicUsize::new(0);
 
 /// What `REFERENCE` says, if the reference is to be tested.
 fn reference() -> Option<String> {
@@ -19,22 +15,11 @@ fn reference() -> Option<String> {
 
 /// Whether this run tests the reference. A test of what only Berth has returns at once then; it is named and counted.
 pub(crate) fn skipped(reason: &str) -> bool {
-    reference().is_some() && told("", reason)
-}
-
-/// Names and counts what is not run on the reference.
-fn told(part: &str, reason: &str) -> bool {
-    let count = SKIPPED.fetch_add(1, Ordering::Relaxed) + 1;
-    let thread = std::thread::current();
-    let name = thread.name().unwrap_or("a test");
-    // Not through the macros, whose output the test runner keeps to itself.
-    let mut out = std::io::stderr();
-    writeln!(
-        out,
-        "docker_api: {part}{name} skipped on the reference ({count} so far): {reason}"
-    )
-    .unwrap();
-    true
+    let is_reference = reference().is_some();
+    if is_reference {
+        skip(&format!("on the reference: {reason}"));
+    }
+    is_reference
 }
 
 /// The daemon that a test talks to.
@@ -74,10 +59,7 @@ impl Daemon {
 
     /// Whether a part of a test must be left out on the reference, for a reason that is told and counted.
     pub(crate) fn differs(&self, reason: &str) -> bool {
-        match self {
-            Self::Berth(_) => false,
-            Self::Reference(_) => told("a part of ", reason),
-        }
+        self.is_reference() && skipped(reason)
     }
 
     pub(crate) fn socket(&self) -> PathBuf {

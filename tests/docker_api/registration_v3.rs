@@ -71,8 +71,9 @@ fn serve(bench: &Bench, name: &str) -> String {
 /// The program that a variable names.
 fn named(variable: &str) -> Option<Command> {
     let Some(program) = std::env::var_os(variable) else {
-        let words = format!("skipped: the real program, since {variable} names none\n");
-        std::io::Write::write_all(&mut std::io::stderr(), words.as_bytes()).unwrap();
+        berth_harness::skip(&format!(
+            "the part with the real program, since {variable} names none"
+        ));
         return None;
     };
     let mut command = Command::new(program);

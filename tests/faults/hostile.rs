@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -15,9 +14,6 @@ use crate::raw::{
     FORM, connections, crowd, expect_fast, expect_released, is_closed, read_answer, read_head, resident,
     wrapped,
 };
-
-/// One crowd at a time: each takes most of the descriptors of this process, and latencies are measured.
-pub(crate) static CROWD: Mutex<()> = Mutex::new(());
 
 /// Descriptors that are left to other tests of this process.
 const SPARE_FILES: u64 = 600;
@@ -44,7 +40,6 @@ const BUSY: Duration = Duration::from_secs(15);
 
 #[test]
 fn slow_heads_and_idle_connections_hold_up_nobody() {
-    let _crowd = CROWD.lock();
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
@@ -95,7 +90,6 @@ fn idle_connections(store: &Store) {
 
 #[test]
 fn crowds_that_come_and_go_leave_no_memory_behind() {
-    let _crowd = CROWD.lock();
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let count = room_for(2_000);
@@ -123,7 +117,6 @@ fn crowds_that_come_and_go_leave_no_memory_behind() {
 
 #[test]
 fn ten_thousand_idle_watchers_are_cheap_and_one_event_reaches_a_thousand() {
-    let _crowd = CROWD.lock();
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();

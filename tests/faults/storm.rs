@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use berth_harness::{Scratch, Store, rounds};
 
 use crate::berth;
-use crate::hostile::CROWD;
 use crate::raw::{connect, read_answer};
 
 /// How many keys are due, and with `BERTH_TEST_FULL`, unless `BERTH_TEST_DUE_KEYS` says another number: a million takes a
@@ -34,7 +33,6 @@ const LONGEST: Duration = Duration::from_secs(15);
 /// A million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo test --test faults due_in_one_second`.
 #[test]
 fn a_crowd_of_keys_that_are_due_in_one_second() {
-    let _crowd = CROWD.lock();
     let due =
         std::env::var("BERTH_TEST_DUE_KEYS").map_or(rounds(DUE, DUE_IN_FULL), |text| text.parse().unwrap());
     let rows = due / ROW;

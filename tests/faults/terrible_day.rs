@@ -97,16 +97,9 @@ fn ok(line: &str) -> String {
     run(command.args(words), PATIENCE).ok().to_owned()
 }
 
-/// What an earlier run printed, to play it again; another one each time without it.
-fn seed() -> u64 {
-    let wished = std::env::var("BERTH_FAULT_SEED").ok();
-    wished.map_or_else(|| fastrand::u64(..), |text| text.parse().unwrap())
-}
-
 #[test]
 fn a_terrible_day_on_one_host_heals_by_itself() {
-    let seed = seed();
-    println!("again: BERTH_FAULT_SEED={seed}");
+    let seed = berth_harness::seed(1);
     let mut host = OneHost::start(seed);
     for _ in 0..SERVICES {
         host.serve();
@@ -132,7 +125,7 @@ fn a_terrible_day_on_one_host_heals_by_itself() {
 /// Nothing happens between the answer and the end of the power.
 #[test]
 fn what_was_answered_is_there_after_a_power_cut() {
-    let mut host = OneHost::start(seed());
+    let mut host = OneHost::start(berth_harness::seed(1));
     host.serve();
     for _ in 0..rounds(1, 30) {
         for _ in 0..4 {

@@ -1,8 +1,6 @@
 //! The Open Container Initiative's own `runtimetest`, run inside: does the container look as its configuration says?
 //! No package of Debian's and no registry has the program, so it runs where `BERTH_RUNTIMETEST` says.
 
-use std::io::Write as _;
-
 use serde_json::{Value, json};
 
 use crate::{Bench, PATIENCE};
@@ -110,9 +108,7 @@ fn check(bench: &Bench, program: &str, flags: &[&str], process: &Value, root: &V
 #[test]
 fn what_the_initiatives_own_program_sees_is_what_was_asked_for() {
     let Some(program) = std::env::var("BERTH_RUNTIMETEST").ok() else {
-        // Not through the macros, whose output the test runner keeps to itself.
-        let words = "runtime: oci skipped: BERTH_RUNTIMETEST does not say where runtimetest is";
-        writeln!(std::io::stderr(), "{words}").unwrap();
+        berth_harness::skip("BERTH_RUNTIMETEST does not say where runtimetest is");
         return;
     };
     let bench = Bench::new();

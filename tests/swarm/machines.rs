@@ -21,6 +21,7 @@ const SYSTEM: &str = r#"
     for user in admin:4711 guest:4712; do
         echo "${user%:*}:x:${user#*:}:65534::/:/bin/sh" >> /etc/passwd; echo "${user%:*}:*:1::::::" >> /etc/shadow
     done
+    grep -q ^sshd: /etc/passwd || echo sshd:x:4713:65534::/run/sshd:/bin/false >> /etc/passwd
     printf 'Defaults !fqdn\nadmin ALL=(ALL) NOPASSWD: ALL\n' > /etc/sudoers.d/admin
     /usr/sbin/sshd -D -e -f /dev/null -h "$1/host-key" -o AuthorizedKeysFile=/etc/authorized -o StrictModes=no -o UsePAM=no \
         -o PasswordAuthentication=no -o 'Subsystem=sftp internal-sftp' -o PermitUserRC=no &

@@ -4,11 +4,13 @@
 
 mod coming;
 mod failing_over;
+mod leaving;
 mod losing;
 mod machines;
 mod moving;
 mod placing;
 mod renewing;
+mod setup;
 mod singles;
 mod upgrading;
 mod view;

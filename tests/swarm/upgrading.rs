@@ -14,7 +14,7 @@ use crate::{PATIENCE, berth, expect_voters, host_of, keys, listed, put, register
 const FIRST: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
 
 /// Builds that commit from the history of this checkout, once.
-fn first_build() -> Berth {
+pub(crate) fn first_build() -> Berth {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("target/older")
         .join(&FIRST[..7]);

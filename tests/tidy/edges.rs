@@ -147,6 +147,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     (
         "nix",
         &[
+            "xtask",
             "berth-exec",
             "berth-images",
             "berth-engine",

@@ -135,8 +135,8 @@ fn tests_wait_for_conditions_and_never_sleep() {
         .iter()
         .filter(|path| path.starts_with("tests") && !path.starts_with("tests/tidy"))
     {
-        // The harness polls with a deadline in one place.
-        if path.ends_with("harness/src/wait.rs") {
+        // The harness polls with a deadline in one place, and the runner is no test.
+        if path.ends_with("harness/src/wait.rs") || path.starts_with("tests/xtask") {
             continue;
         }
         for (number, line) in read(path).lines().enumerate() {
@@ -184,4 +184,31 @@ fn raft_rs_is_driven_in_one_file() {
         .map(|path| path.display().to_string())
         .collect();
     expect_none("RawNode named outside server/replica/src/ready.rs", &findings);
+}
+
+/// `Cargo.toml` turns debug assertions off for some crates, where one would silently check nothing.
+#[test]
+fn no_debug_assertion_stands_where_the_tests_ignore_it() {
+    let manifest = read(Path::new("Cargo.toml"));
+    let overrides = manifest.split("[profile.test.package.").skip(1);
+    let unchecked = overrides.filter_map(|rest| Some(rest.split_once("]\ndebug-assertions = false")?.0));
+    let folder = |package: &str| package.strip_prefix("berth-").unwrap_or("cli").to_owned();
+    let folders: Vec<String> = unchecked.map(folder).collect();
+    assert!(!folders.is_empty());
+    let mut findings = Vec::new();
+    for path in rust_files().iter().filter(|path| !path.starts_with("tests")) {
+        let is_unchecked = path
+            .iter()
+            .nth(1)
+            .is_some_and(|name| folders.iter().any(|folder| name == folder.as_str()));
+        let text = read(path);
+        if is_unchecked
+            && ["debug_assert!", "debug_assert_", "debug_assertions"]
+                .iter()
+                .any(|word| text.contains(word))
+        {
+            findings.push(path.display().to_string());
+        }
+    }
+    expect_none("debug assertions that no test checks", &findings);
 }

@@ -32,19 +32,24 @@ fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some("__keeper") {
         berth_exec::keeper::run();
     }
+    let trial = libtest_mimic::Trial::test("docker_clients_drive_an_embedded_engine", || Ok(run()?));
+    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), vec![trial]).exit_code()
+}
+
+fn run() -> Result<(), tokio::task::JoinError> {
     let clients: Vec<&str> = CLIENTS
         .into_iter()
         .filter(|client| Path::new(client).exists())
         .collect();
-    if !nix::unistd::geteuid().is_root() || clients.is_empty() || !Path::new(BUSYBOX).exists() {
-        println!("skipped: needs root, busybox-static and a docker client");
-        return ExitCode::SUCCESS;
-    }
+    assert!(
+        nix::unistd::geteuid().is_root() && !clients.is_empty() && Path::new(BUSYBOX).exists(),
+        "this test needs root, busybox-static and a docker client"
+    );
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .expect("a runtime");
-    let result = runtime.block_on(async {
+    runtime.block_on(async {
         for client in clients {
             println!("client {client}");
             let world = World::new(client);
@@ -64,17 +69,7 @@ fn main() -> ExitCode {
             outcome?;
         }
         adoption().await
-    });
-    match result {
-        Ok(()) => {
-            println!("all passed");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("failed: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    })
 }
 
 /// One engine's place on the host, apart from every other's.

@@ -54,15 +54,19 @@ fn main() -> ExitCode {
     {
         return attempt(stage, what, place);
     }
-    if !nix::unistd::geteuid().is_root() {
-        println!("skipped: needs root");
-        return ExitCode::SUCCESS;
-    }
-    for case in [leaving_the_host, sealed_calls, calls_that_end_it] {
-        case();
-    }
-    println!("all passed");
-    ExitCode::SUCCESS
+    let cases: [(&str, fn()); 3] = [
+        ("leaving_the_host", leaving_the_host),
+        ("sealed_calls", sealed_calls),
+        ("calls_that_end_it", calls_that_end_it),
+    ];
+    let trials = cases.map(|(name, case)| {
+        libtest_mimic::Trial::test(name, move || {
+            assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+            case();
+            Ok(())
+        })
+    });
+    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), trials.into()).exit_code()
 }
 
 /// Starts this executable, which gives up what `stage` says and tries `what`.

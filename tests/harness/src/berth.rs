@@ -44,7 +44,8 @@ impl Berth {
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(arguments);
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("BERTH_")) {
+        let is_setting = |name: &str| name.starts_with("BERTH_") && !name.starts_with("BERTH_TEST_");
+        for (name, _) in std::env::vars().filter(|(name, _)| is_setting(name)) {
             command.env_remove(name);
         }
         command

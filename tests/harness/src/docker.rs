@@ -30,6 +30,8 @@ impl DockerCli {
             .arg(&self.host)
             .args(arguments)
             .env("DOCKER_CONFIG", &self.config)
+            // A short command spends a seventh of its time on Go's collector and idle threads.
+            .envs([("GOGC", "400"), ("GOMAXPROCS", "1")])
             .env_remove("DOCKER_HOST")
             .env_remove("DOCKER_CONTEXT")
             .env_remove("DOCKER_API_VERSION")
@@ -87,17 +89,38 @@ fn programs() -> Vec<(PathBuf, String)> {
         if !program.exists() {
             continue;
         }
-        let printed = run(Command::new(&program).arg("--version"), PATIENCE);
-        let version = printed.stdout.split_whitespace().nth(2).unwrap_or_default();
+        let printed = printed_version(&program);
+        let version = printed.split_whitespace().nth(2).unwrap_or_default();
         // Debian adds its own suffix to the version.
         let version = version
             .trim_end_matches(',')
             .split('+')
             .next()
             .unwrap_or_default();
-        if printed.code == 0 && !version.is_empty() && found.iter().all(|(_, other)| other != version) {
+        if !version.is_empty() && found.iter().all(|(_, other)| other != version) {
             found.push((program, version.to_owned()));
         }
     }
     found
+}
+
+/// What `--version` prints; empty if it fails. The tests of one run share the result.
+fn printed_version(program: &Path) -> String {
+    let name = program.to_string_lossy().replace('/', "_");
+    let cache = std::env::var_os("BERTH_TEST_CACHE").map(|folder| Path::new(&folder).join(name));
+    let cached = cache.as_ref().and_then(|file| std::fs::read_link(file).ok());
+    if let Some(cached) = cached {
+        return cached.to_string_lossy().into_owned();
+    }
+    let finished = run(Command::new(program).arg("--version"), PATIENCE);
+    let printed = if finished.code == 0 {
+        finished.stdout
+    } else {
+        String::new()
+    };
+    if let Some(file) = cache {
+        // A link appears whole or not at all, and another test may have been faster.
+        drop(std::os::unix::fs::symlink(&printed, file));
+    }
+    printed
 }

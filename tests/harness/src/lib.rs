@@ -57,6 +57,26 @@ pub fn rounds<T>(short: T, whole: T) -> T {
     if full() { whole } else { short }
 }
 
+/// Reports that the test, or a part of it, does not run. `cargo xtask test` then counts it as skipped.
+pub fn skip(reason: &str) {
+    // Not through the macros, whose output `cargo test` hides.
+    let line = format!("\nskipped: {reason}\n");
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+}
+
+/// The seed of a random test: `BERTH_FAULT_SEED` if it is set, a new one in the full run, and otherwise `fixed`.
+///
+/// # Panics
+/// When the variable is not a number.
+#[must_use]
+#[allow(clippy::print_stdout, reason = "it is shown when the test fails")]
+pub fn seed(fixed: u64) -> u64 {
+    let given = std::env::var("BERTH_FAULT_SEED").map(|text| text.parse().unwrap());
+    let seed = given.unwrap_or_else(|_| rounds(fixed, fastrand::u64(..)));
+    println!("to repeat this run: BERTH_FAULT_SEED={seed}");
+    seed
+}
+
 /// Tests that make namespaces, mounts and cgroups cannot run otherwise; they say so and fail.
 ///
 /// # Panics

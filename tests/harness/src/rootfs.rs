@@ -63,7 +63,7 @@ pub fn busybox_rootfs(folder: &Path) -> PathBuf {
         0o644,
         b"hello from the container\n",
     );
-    tar.into_inner().unwrap().sync_all().unwrap();
+    tar.finish().unwrap();
     path
 }
 
@@ -136,7 +136,7 @@ pub fn tools_rootfs(folder: &Path, tools: &str, names: &[&str]) -> PathBuf {
         let mut header = header(EntryType::Symlink, 0o777, 0);
         tar.append_link(&mut header, name, target).unwrap();
     }
-    tar.into_inner().unwrap().sync_all().unwrap();
+    tar.finish().unwrap();
     path
 }
 

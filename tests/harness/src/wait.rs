@@ -10,6 +10,11 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// processors too.
 const REST: u32 = 2;
 
+/// A long wait checks less often: the pause is up to this fraction of the time so far, and up to [`MAX_REST`] times the check.
+const BACKOFF: u32 = 4;
+const MAX_REST: u32 = 15;
+const MAX_BACKOFF: Duration = Duration::from_millis(700);
+
 /// Looks until `condition` gives a value, at most `limit`.
 ///
 /// # Panics
@@ -19,7 +24,8 @@ pub fn until<T>(
     limit: Duration,
     mut condition: impl FnMut() -> Option<T>,
 ) -> T {
-    let deadline = Instant::now() + limit;
+    let start = Instant::now();
+    let deadline = start + limit;
     loop {
         let began = Instant::now();
         if let Some(value) = condition() {
@@ -30,6 +36,8 @@ pub fn until<T>(
             "waited {} s for {what}",
             limit.as_secs_f32()
         );
-        std::thread::sleep(PAUSE.max(began.elapsed() * REST));
+        let took = began.elapsed();
+        let backoff = (start.elapsed() / BACKOFF).min(took * MAX_REST).min(MAX_BACKOFF);
+        std::thread::sleep(PAUSE.max(took * REST).max(backoff));
     }
 }

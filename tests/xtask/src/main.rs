@@ -1,15 +1,15 @@
-//! The repository's own tasks: `cargo xtask test|ci|bench|peers|package|hosts|doc`.
+//! The repository's own tasks: `cargo xtask check|test|ci|bench|peers|package|hosts|doc`.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod archives;
 mod cargo;
-mod failures;
 mod hosts;
 mod package;
 mod packages;
 mod peers;
 mod portable;
+mod servers;
 mod suite;
 
 use std::env;
@@ -17,15 +17,17 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
 
+use crate::suite::Selection;
+
 /// Asks for everything, however long it takes.
 const FULL: &str = "BERTH_TEST_FULL";
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
 commands:
-  test [NAME..] install the Debian packages that the tests need, then check formatting and lints and run every test;
-                with BERTH_TEST_FULL=1 also check the documentation of crates, and run long tests whole;
-                with names such as docker_api or berth-store, run those test programs only
+  check         the quick answer after an edit: formatting, lints, tidy, unit tests, simulators and a smoke test of each API
+  test          formatting, lints and every test; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
+  test NAME..   only the tests whose full name contains a NAME, such as swarm, berth-store or docker_api::exec
   ci            test, plus the dependency rules where cargo-deny is installed
   bench [ARGS]  measure Berth beside the newest etcd, crun, runc and docker that Debian has, and print the ratios
   peers         unpack those that bench measures, install nothing, and print the folder: BERTH_PEERS for berth-bench
@@ -41,8 +43,9 @@ fn main() -> ExitCode {
     let command = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
     let done = match command.as_str() {
+        "check" => check(),
         "test" if rest.is_empty() => test(),
-        "test" => packages::install(packages::FOR_TESTS).and_then(|()| suite::run(&rest)),
+        "test" => suite::run(&Selection::Named(rest)),
         "ci" => test().and_then(|()| dependency_rules()),
         "bench" => bench(&rest),
         "peers" => peers::unpacked().map(|folder| println!("{}", folder.display())),
@@ -68,15 +71,34 @@ fn main() -> ExitCode {
     }
 }
 
-fn test() -> anyhow::Result<()> {
-    packages::install(packages::FOR_TESTS)?;
+fn is_full_run() -> bool {
+    env::var_os(FULL).is_some_and(|value| value == "1")
+}
+
+fn lint() -> anyhow::Result<()> {
     cargo::run(&["fmt", "--all", "--check"])?;
-    cargo::run(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
-    // The documentation of crates takes two minutes and is read by those who build it.
-    if env::var_os(FULL).is_some_and(|value| value == "1") {
+    let targets = [
+        "clippy",
+        "--workspace",
+        "--all-targets",
+        "--profile",
+        suite::PROFILE,
+    ];
+    cargo::run(&[&targets[..], &["--", "-D", "warnings"]].concat())
+}
+
+fn check() -> anyhow::Result<()> {
+    lint()?;
+    suite::run(&Selection::Quick)
+}
+
+fn test() -> anyhow::Result<()> {
+    lint()?;
+    // rustdoc takes two minutes.
+    if is_full_run() {
         document()?;
     }
-    suite::run(&[])
+    suite::run(&Selection::All)
 }
 
 fn dependency_rules() -> anyhow::Result<()> {

@@ -49,7 +49,21 @@ const PYTHON_DOCKER: Package = package(
 );
 const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-packages/etcd/client.py");
 
-/// What `cargo xtask test` needs: real clients and the stuff of test images.
+/// Packages of the tests that bring a service. [`crate::servers`] unpacks them instead of installing them.
+pub(crate) const SERVERS: &[Package] = &[
+    DOCKER,
+    ETCD,
+    HAPROXY,
+    PATRONI,
+    POSTGRESQL,
+    REGISTRY,
+    package("openssh-server", "/usr/sbin/sshd"),
+];
+
+/// What `cargo xtask check` needs.
+pub(crate) const FOR_CHECKS: &[Package] = &[BUSYBOX, CURL, ETCDCTL, IP, IPTABLES, NFT];
+
+/// What `cargo xtask test` installs: real clients and the contents of test images. None of them enables a service.
 pub(crate) const FOR_TESTS: &[Package] = &[
     BTRFS,
     BUSYBOX,
@@ -57,24 +71,18 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     CHROMIUM,
     CURL,
     DIG,
-    DOCKER,
     DOCKER_COMPOSE,
-    ETCD,
     ETCDCTL,
     GO,
-    HAPROXY,
     IP,
     IPTABLES,
     LIBKV,
     NFT,
     NODE,
     NPM,
-    PATRONI,
     PIP,
-    POSTGRESQL,
     PYTHON_DOCKER,
     PYTHON_ETCD,
-    REGISTRY,
     SKOPEO,
     UMOCI,
     package(
@@ -83,7 +91,6 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     ),
     package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),
     package("openssh-client", "/usr/bin/ssh"),
-    package("openssh-server", "/usr/sbin/sshd"),
     package("sudo", "/usr/bin/sudo"),
 ];
 
@@ -122,13 +129,15 @@ pub(crate) const FOR_HOSTS: &[Package] = &[
     package("qemu-system-x86", "/usr/bin/qemu-system-x86_64"),
 ];
 
+/// The names of those packages that are not installed.
+pub(crate) fn missing(wanted: &[Package]) -> Vec<&'static str> {
+    let missing = wanted.iter().filter(|package| !Path::new(package.shows).exists());
+    missing.map(|package| package.name).collect()
+}
+
 /// Installs what is missing of `wanted` with apt-get; does nothing when all is there.
 pub(crate) fn install(wanted: &[Package]) -> anyhow::Result<()> {
-    let missing: Vec<&str> = wanted
-        .iter()
-        .filter(|package| !Path::new(package.shows).exists())
-        .map(|package| package.name)
-        .collect();
+    let missing = missing(wanted);
     if missing.is_empty() {
         return Ok(());
     }
@@ -139,7 +148,7 @@ pub(crate) fn install(wanted: &[Package]) -> anyhow::Result<()> {
     apt_get(&arguments)
 }
 
-fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn apt_get(arguments: &[&str]) -> anyhow::Result<()> {
     let status = Command::new("apt-get")
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive")

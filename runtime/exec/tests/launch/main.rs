@@ -20,52 +20,47 @@ mod world;
 use std::path::Path;
 use std::process::ExitCode;
 
+use libtest_mimic::{Arguments, Trial};
 use world::World;
 
 const BUSYBOX: &str = "/bin/busybox";
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let first = arguments.next();
+    let first = std::env::args().nth(1);
     if first.as_deref() == Some("__keeper") {
         berth_exec::keeper::run();
     }
-    if !nix::unistd::geteuid().is_root() || !Path::new(BUSYBOX).exists() {
-        println!("skipped: needs root and {BUSYBOX} ({} cases)", cases::ALL.len());
-        return ExitCode::SUCCESS;
-    }
-    let chosen = first.unwrap_or_default();
-    if chosen == "--measure" {
+    if first.as_deref() == Some("--measure") {
         speed::measure();
         return ExitCode::SUCCESS;
     }
-    let mut failed = Vec::new();
-    for (name, case) in cases::ALL {
-        // Flags of the test harness mean nothing here.
-        if !chosen.starts_with('-') && !name.contains(&chosen) {
-            continue;
-        }
-        let before = world::leftovers();
-        let world = World::new();
-        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            world.begin();
-            case(&world);
-        }));
-        let clean = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            world.end();
-            world::wait_for("nothing to be left on the host", || world::leftovers() == before);
-        }));
-        let good = outcome.is_ok() && clean.is_ok();
-        println!("{} {name}", if good { "ok    " } else { "FAILED" });
-        if !good {
-            failed.push(name);
-        }
-    }
-    if failed.is_empty() {
-        println!("all passed");
-        ExitCode::SUCCESS
-    } else {
-        eprintln!("failed: {failed:?}");
-        ExitCode::FAILURE
+    let trials = cases::ALL.map(|(name, case)| {
+        Trial::test(name, move || {
+            run(case);
+            Ok(())
+        })
+    });
+    let mut arguments = Arguments::from_args();
+    // The cases of one process share the names of their bridge and cgroup.
+    arguments.test_threads = Some(1);
+    libtest_mimic::run(&arguments, trials.into()).exit_code()
+}
+
+/// Runs a case, and cleans up also when it fails.
+fn run(case: fn(&World)) {
+    assert!(
+        nix::unistd::geteuid().is_root() && Path::new(BUSYBOX).exists(),
+        "this test needs root and {BUSYBOX}"
+    );
+    let before = world::leftovers();
+    let world = World::new();
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        world.begin();
+        case(&world);
+    }));
+    world.end();
+    world::wait_for("nothing to be left on the host", || world::leftovers() == before);
+    if let Err(panic) = outcome {
+        std::panic::resume_unwind(panic);
     }
 }

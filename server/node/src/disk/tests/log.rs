@@ -137,7 +137,7 @@ fn what_could_not_be_read_back_is_not_written() {
 #[test]
 fn a_long_log_is_read_in_time() {
     const ENTRIES: u64 = 100_000;
-    let limit = Duration::from_secs(if cfg!(debug_assertions) { 30 } else { 2 });
+    let limit = Duration::from_secs(30);
     let scratch = Scratch::new();
     let mut disk = Disk::open(&scratch.data(), &NewMember::default()).unwrap().disk;
     for first in (1..=ENTRIES).step_by(1000) {

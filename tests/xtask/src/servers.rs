@@ -1,0 +1,71 @@
+//! Servers that the tests start, such as sshd and etcd. Installing them would enable their services at the next boot, so their
+//! packages are unpacked below the target folder, and laid over `/usr` for the tests alone.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use nix::mount::{MsFlags, mount};
+
+use crate::packages::{SERVERS, apt_get, missing};
+
+/// The folders of `/usr` that packages fill.
+const FOLDERS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
+
+/// Extracts the packages in `$0/archives` into `$0`, without running their scripts.
+const EXTRACT: &str = r#"for package in "$0"/archives/*.deb; do
+    dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$0"
+done"#;
+
+/// The folder with the servers that this machine lacks, and with their missing dependencies.
+pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
+    let names = missing(SERVERS);
+    let folder = target.join("servers").join(names.join("+"));
+    if names.is_empty() || folder.exists() {
+        return Ok(folder);
+    }
+    println!("== unpacking {}", names.join(", "));
+    let partial = target.join("servers/partial");
+    if partial.exists() {
+        fs::remove_dir_all(&partial)?;
+    }
+    let archives = partial.join("archives");
+    fs::create_dir_all(archives.join("partial"))?;
+    for name in ["bin", "lib", "sbin"] {
+        fs::create_dir_all(partial.join("usr").join(name))?;
+        symlink(format!("usr/{name}"), partial.join(name))?;
+    }
+    apt_get(&["update", "-qq"])?;
+    let cache = format!("-oDir::Cache::Archives={}", archives.display());
+    let download = ["install", "--download-only", "--no-install-recommends", "-yqq"];
+    apt_get(&[&download[..], &[&cache, "-oAPT::Sandbox::User=root"], &names].concat())?;
+    let status = Command::new("bash")
+        .args(["-eo", "pipefail", "-c", EXTRACT])
+        .arg(&partial)
+        .status()?;
+    ensure!(status.success(), "the servers could not be unpacked: {status}");
+    fs::remove_dir_all(archives)?;
+    fs::rename(&partial, &folder)?;
+    Ok(folder)
+}
+
+/// Makes the unpacked files appear in `/usr`. The caller has a mount namespace of its own.
+pub(crate) fn overlay(folder: &Path) -> anyhow::Result<()> {
+    for name in FOLDERS {
+        let (unpacked, system) = (folder.join("usr").join(name), Path::new("/usr").join(name));
+        if unpacked.exists() && system.exists() {
+            let layers = format!("lowerdir={}:{}", unpacked.display(), system.display());
+            mount(
+                Some("overlay"),
+                &system,
+                Some("overlay"),
+                MsFlags::empty(),
+                Some(&*layers),
+            )
+            .with_context(|| format!("cannot mount an overlay with {layers}"))?;
+        }
+    }
+    Ok(())
+}

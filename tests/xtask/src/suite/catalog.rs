@@ -1,0 +1,133 @@
+//! Builds the test programs and lists their tests.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use super::PROFILE;
+use crate::cargo;
+
+/// A test program, and where cargo would start it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Program {
+    /// `swarm` for a black-box suite, `berth-store` for a crate's unit tests, `berth-store/model` for one of its suites.
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+    pub(super) directory: PathBuf,
+}
+
+impl Program {
+    /// The test program that a message of cargo is about.
+    fn of(message: &Value) -> Option<Self> {
+        if message["profile"]["test"] != true {
+            return None;
+        }
+        // `path+file:///DIRECTORY#NAME@VERSION`; cargo omits a name that equals the directory's.
+        let (source, version) = message["package_id"].as_str()?.rsplit_once('#')?;
+        let package = version.split_once('@').map(|(name, _)| name);
+        let package = package.or_else(|| source.rsplit('/').next())?;
+        let target = message["target"]["name"].as_str()?;
+        let name = match message["target"]["kind"][0].as_str()? {
+            "test" if package == "berth" => target.to_owned(),
+            "test" => format!("{package}/{target}"),
+            _ => package.to_owned(),
+        };
+        Some(Self {
+            name,
+            path: message["executable"].as_str()?.into(),
+            directory: Path::new(message["manifest_path"].as_str()?).parent()?.into(),
+        })
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command
+            .current_dir(&self.directory)
+            .env("CARGO_MANIFEST_DIR", &self.directory)
+            .stdin(Stdio::null());
+        command
+    }
+
+    fn list(self) -> anyhow::Result<Vec<Test>> {
+        let output = self.command().args(["--list", "--format", "terse"]).output()?;
+        ensure!(
+            output.status.success(),
+            "{} lists no tests: {output:?}",
+            self.name
+        );
+        let (text, program) = (String::from_utf8(output.stdout)?, Arc::new(self));
+        let names = text.lines().filter_map(|line| line.strip_suffix(": test"));
+        let test = |name: &str| Test {
+            program: Arc::clone(&program),
+            name: name.to_owned(),
+        };
+        Ok(names.map(test).collect())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Test {
+    pub(super) program: Arc<Program>,
+    pub(super) name: String,
+}
+
+impl Test {
+    pub(super) fn full_name(&self) -> String {
+        format!("{}::{}", self.program.name, self.name)
+    }
+
+    /// A suite's module `setup` fetches and builds what its tests need.
+    pub(super) fn is_setup(&self) -> bool {
+        self.name.starts_with("setup::")
+    }
+
+    /// The command that runs this test alone.
+    pub(super) fn command(&self) -> Command {
+        let mut command = self.program.command();
+        command.args(["--exact", &self.name, "--nocapture"]);
+        if !crate::is_full_run() && std::env::var_os("PROPTEST_RNG_SEED").is_none() {
+            command.env("PROPTEST_RNG_SEED", "1");
+        }
+        command
+    }
+}
+
+/// All tests of the workspace. Every selection builds the same programs, so that they share their artifacts.
+pub(super) fn build() -> anyhow::Result<Vec<Test>> {
+    let messages = cargo::built(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
+    let mut tests = Vec::new();
+    for program in messages.iter().filter_map(Program::of) {
+        tests.extend(program.list().context("cannot list tests")?);
+    }
+    tests.sort_by_cached_key(Test::full_name);
+    Ok(tests)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Program;
+
+    #[test]
+    fn programs_are_named_after_package_and_target() {
+        let name = |package: &str, kind: &str, test: bool| {
+            let message = json!({
+                "package_id": format!("path+file:///here/{package}"),
+                "manifest_path": "/here/crate/Cargo.toml",
+                "target": {"kind": [kind], "name": "model"},
+                "profile": {"test": test},
+                "executable": "/here/x",
+            });
+            Program::of(&message).map(|program| program.name)
+        };
+        let store = "store#berth-store@0.1.0";
+        assert_eq!(name(store, "lib", true).as_deref(), Some("berth-store"));
+        assert_eq!(name(store, "test", true).as_deref(), Some("berth-store/model"));
+        assert_eq!(name("berth#0.1.0", "test", true).as_deref(), Some("model"));
+        assert_eq!(name(store, "bin", false), None);
+    }
+}

@@ -1,0 +1,38 @@
+//! How many threads of the machine want a processor, averaged over the last second. The kernel's own average needs a minute.
+
+use std::fs;
+use std::time::Instant;
+
+use anyhow::Context;
+
+#[derive(Debug)]
+pub(super) struct Load {
+    average: f32,
+    sampled: Instant,
+}
+
+impl Load {
+    pub(super) fn new() -> Self {
+        Self {
+            average: 0.0,
+            sampled: Instant::now(),
+        }
+    }
+
+    /// Takes a sample, and returns the average.
+    pub(super) fn sample(&mut self) -> anyhow::Result<f32> {
+        // `0.20 0.18 0.12 RUNNABLE/ALL PID`
+        let text = fs::read_to_string("/proc/loadavg")?;
+        let runnable = text
+            .split([' ', '/'])
+            .nth(3)
+            .and_then(|count| count.parse::<f32>().ok());
+        // One of them is this thread.
+        let others = runnable.context("/proc/loadavg has an unknown format")? - 1.0;
+        let seconds = std::mem::replace(&mut self.sampled, Instant::now())
+            .elapsed()
+            .as_secs_f32();
+        self.average += (others - self.average) * seconds.min(1.0);
+        Ok(self.average)
+    }
+}

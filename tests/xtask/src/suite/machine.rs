@@ -1,0 +1,53 @@
+//! What a test run could leave on the machine: services, nftables tables, interfaces, namespaces, mounts and cgroups.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context;
+
+/// One line for each of them.
+#[derive(Debug)]
+pub(super) struct Machine(BTreeSet<String>);
+
+impl Machine {
+    pub(super) fn observe() -> anyhow::Result<Self> {
+        let mut found = BTreeSet::new();
+        let mut add = |kind: &str, paths: Vec<PathBuf>| {
+            found.extend(paths.iter().map(|path| format!("{kind} {}", path.display())));
+        };
+        add("service", entries("/etc/systemd/system".as_ref(), 2));
+        add("service", entries("/etc/init.d".as_ref(), 1));
+        add("interface", entries("/sys/class/net".as_ref(), 1));
+        add("namespace", entries("/run/netns".as_ref(), 1));
+        // Engines make their cgroups at the top of a hierarchy. Deeper ones come and go with the machine's own processes.
+        let mut cgroups = entries("/sys/fs/cgroup".as_ref(), 2);
+        cgroups.retain(|path| path.is_dir() && !path.to_string_lossy().contains(".slice"));
+        add("cgroup", cgroups);
+        let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
+        let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
+        add("mount", points.map(PathBuf::from).collect());
+        let tables = Command::new("/usr/sbin/nft").args(["list", "tables"]).output();
+        let tables = String::from_utf8(tables.context("cannot run nft")?.stdout)?;
+        found.extend(tables.lines().map(|table| format!("nftables {table}")));
+        Ok(Self(found))
+    }
+
+    /// What is there now and was not before.
+    pub(super) fn changes_since(&self, before: &Self) -> Vec<String> {
+        self.0.difference(&before.0).cloned().collect()
+    }
+}
+
+/// The paths below a directory, down to `depth`.
+fn entries(directory: &Path, depth: u32) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if depth > 1 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            paths.extend(entries(&entry.path(), depth - 1));
+        }
+        paths.push(entry.path());
+    }
+    paths
+}

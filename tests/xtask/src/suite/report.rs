@@ -1,0 +1,130 @@
+//! What the runner prints: a line for each test, then failures, skips, the slowest tests and the counts.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+
+/// A test that does not run, wholly or in part, prints this and the reason.
+const SKIPPED: &str = "skipped: ";
+/// How many of the slowest tests are listed.
+const SLOWEST: usize = 20;
+/// How much of the end of a failed test's output is shown.
+const MAX_LINES: usize = 150;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Passed,
+    /// With the reason.
+    Skipped(String),
+    /// With the output.
+    Failed(String),
+}
+
+impl Outcome {
+    pub(super) fn of(succeeded: bool, output: String) -> Self {
+        if !succeeded {
+            return Self::Failed(output);
+        }
+        if let Some((_, reason)) = output.lines().find_map(|line| line.split_once(SKIPPED)) {
+            return Self::Skipped(reason.to_owned());
+        }
+        if output.contains("test result: ok. 1 passed") {
+            Self::Passed
+        } else if output.contains("0 failed; 1 ignored") {
+            Self::Skipped("marked as ignored".to_owned())
+        } else {
+            // For example, the code under test has called `exit(0)`.
+            Self::Failed(output + "\nthe process ended without a result")
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Finished {
+    pub(super) name: String,
+    pub(super) outcome: Outcome,
+    pub(super) time: Duration,
+    pub(super) cpu: Duration,
+}
+
+impl Finished {
+    fn line(&self) -> String {
+        let result = match self.outcome {
+            Outcome::Passed => "ok",
+            Outcome::Skipped(_) => "skipped",
+            Outcome::Failed(_) => "FAILED",
+        };
+        let (time, cpu) = (self.time.as_secs_f32(), self.cpu.as_secs_f32());
+        format!("{result:<7} {time:>6.1} s {cpu:>6.1} s CPU  {}", self.name)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Report(Vec<Finished>);
+
+impl Report {
+    pub(super) fn add(&mut self, test: Finished) {
+        println!("{}", test.line());
+        self.0.push(test);
+    }
+
+    /// Prints the summary; an error if a test failed or left something on the machine.
+    pub(super) fn finish(mut self, leftovers: &[String], time: Duration) -> anyhow::Result<()> {
+        self.0.sort_by_key(|test| std::cmp::Reverse(test.time));
+        println!("\n== the slowest tests");
+        for test in self.0.iter().take(SLOWEST) {
+            println!("{}", test.line());
+        }
+        println!();
+        let (mut failed, mut skipped) = (0, 0);
+        for test in &self.0 {
+            if let Outcome::Skipped(reason) = &test.outcome {
+                skipped += 1;
+                println!("== skipped {}: {reason}", test.name);
+            }
+        }
+        for test in &self.0 {
+            if let Outcome::Failed(output) = &test.outcome {
+                failed += 1;
+                let lines: Vec<&str> = output.lines().collect();
+                let last = &lines[lines.len().saturating_sub(MAX_LINES)..];
+                println!("\n== FAILED {}\n{}", test.name, last.join("\n"));
+            }
+        }
+        for leftover in leftovers {
+            println!("== left on the machine: {leftover}");
+        }
+        let cpu: Duration = self.0.iter().map(|test| test.cpu).sum();
+        println!(
+            "== tests: {} s, with {} s of processor time",
+            time.as_secs(),
+            cpu.as_secs()
+        );
+        let passed = self.0.len() - failed - skipped;
+        println!("{passed} passed, {failed} failed, {skipped} skipped");
+        ensure!(failed == 0, "tests failed");
+        ensure!(leftovers.is_empty(), "the tests did not clean up");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome;
+
+    #[test]
+    fn only_a_test_that_ran_has_passed() {
+        let result = "test result: ok. 1 passed; 0 failed; 0 ignored";
+        let skipped = format!("running 1 test\nskipped: no etcd\n{result}");
+        assert_eq!(Outcome::of(true, result.to_owned()), Outcome::Passed);
+        assert_eq!(
+            Outcome::of(true, skipped.clone()),
+            Outcome::Skipped("no etcd".to_owned())
+        );
+        let ignored = Outcome::of(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
+        assert!(matches!(ignored, Outcome::Skipped(_)));
+        for (succeeded, output) in [(false, skipped), (true, "running 1 test".to_owned())] {
+            assert!(matches!(Outcome::of(succeeded, output), Outcome::Failed(_)));
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Starts tests as the schedule allows, and collects their results. Nothing is retried.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use nix::errno::Errno;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::time::TimeValLike as _;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+
+use super::catalog::Test;
+use super::load::Load;
+use super::report::{Finished, Outcome, Report};
+use super::sandbox;
+use super::schedule::{Group, Queue};
+
+/// A test that takes longer hangs, and is killed.
+const TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
+/// How long processes may take to end after the last test.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What the tests of one run share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) logs: PathBuf,
+    /// A folder for results that hold for the whole run.
+    pub(super) cache: PathBuf,
+    /// The path of [`sandbox::sealed_copy`].
+    pub(super) sealed_copy: String,
+}
+
+#[derive(Debug)]
+struct Running {
+    name: String,
+    group: Group,
+    log: PathBuf,
+    started: Instant,
+}
+
+/// Runs the setup steps, which have the machine's network.
+pub(super) fn prepare(steps: &[Test]) -> anyhow::Result<()> {
+    for step in steps {
+        let (name, started) = (step.full_name(), Instant::now());
+        let output = step.command().output()?;
+        ensure!(
+            output.status.success(),
+            "{name} failed:\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        println!("== {name}: {} s", started.elapsed().as_secs());
+    }
+    Ok(())
+}
+
+/// Runs all tests; returns the processes that they left behind, which are killed.
+pub(super) fn run(tests: Vec<Test>, shared: &Shared, report: &mut Report) -> anyhow::Result<Vec<String>> {
+    // Processes whose parent has ended become children of this one.
+    nix::sys::prctl::set_child_subreaper(true)?;
+    let timeout = if crate::is_full_run() {
+        FULL_RUN_TIMEOUT
+    } else {
+        TIMEOUT
+    };
+    let mut queue = Queue::new(tests, thread::available_parallelism()?.get());
+    let mut load = Load::new();
+    let mut running: BTreeMap<Pid, Running> = BTreeMap::new();
+    while !(queue.is_empty() && running.is_empty()) {
+        let ages: Vec<(Group, Duration)> = running
+            .values()
+            .map(|test| (test.group, test.started.elapsed()))
+            .collect();
+        if let Some((test, group)) = queue.next(&ages, load.sample()?) {
+            let (pid, test) = start(&test, group, shared)?;
+            running.insert(pid, test);
+            continue;
+        }
+        let Some((pid, succeeded, cpu)) = reap()? else {
+            for (pid, test) in running
+                .iter()
+                .filter(|(_, test)| test.started.elapsed() > timeout)
+            {
+                println!("== {} hangs, and is killed", test.name);
+                kill(*pid, Signal::SIGKILL)?;
+            }
+            thread::sleep(POLL_INTERVAL);
+            continue;
+        };
+        if let Some(test) = running.remove(&pid) {
+            let output = String::from_utf8_lossy(&fs::read(&test.log)?).into_owned();
+            report.add(Finished {
+                name: test.name,
+                outcome: Outcome::of(succeeded, output),
+                time: test.started.elapsed(),
+                cpu,
+            });
+        }
+    }
+    kill_orphans()
+}
+
+fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Running)> {
+    let name = test.full_name();
+    let log = shared
+        .logs
+        .join(format!("{}.log", name.replace("::", ".").replace('/', ".")));
+    let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
+    let mut command = test.command();
+    command.env("BERTH_TEST_CACHE", &shared.cache);
+    // The suite of escapes from containers attacks the copy that an engine makes by default.
+    if test.program.name != "runtime" {
+        command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
+    }
+    command.stdout(output.try_clone()?).stderr(output);
+    let child = sandbox::spawn(&mut command).with_context(|| format!("cannot start {name}"))?;
+    let running = Running {
+        name,
+        group,
+        log,
+        started: Instant::now(),
+    };
+    Ok((Pid::from_raw(child.id().cast_signed()), running))
+}
+
+/// A child that has ended, whether it succeeded, and the processor time that it and its waited-for descendants took.
+fn reap() -> anyhow::Result<Option<(Pid, bool, Duration)>> {
+    let cpu = || -> anyhow::Result<Duration> {
+        let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
+        let micros = (usage.user_time() + usage.system_time()).num_microseconds();
+        Ok(Duration::from_micros(micros.cast_unsigned()))
+    };
+    let before = cpu()?;
+    let status = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+        Err(Errno::ECHILD) => return Ok(None),
+        status => status?,
+    };
+    let Some(pid) = status.pid() else { return Ok(None) };
+    Ok(Some((pid, status == WaitStatus::Exited(pid, 0), cpu()? - before)))
+}
+
+/// Waits for the remaining descendants of this process. Those that stay are killed, and returned.
+fn kill_orphans() -> anyhow::Result<Vec<String>> {
+    let started = Instant::now();
+    let mut killed = BTreeMap::new();
+    while started.elapsed() < 2 * EXIT_TIMEOUT {
+        while reap()?.is_some() {}
+        let children = children()?;
+        if children.is_empty() {
+            break;
+        }
+        for pid in children.into_iter().filter(|_| started.elapsed() > EXIT_TIMEOUT) {
+            let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            killed
+                .entry(pid)
+                .or_insert(format!("process {}", command.replace('\0', " ")));
+            kill(pid, Signal::SIGKILL)?;
+        }
+        thread::sleep(10 * POLL_INTERVAL);
+    }
+    Ok(killed.into_values().collect())
+}
+
+fn children() -> anyhow::Result<Vec<Pid>> {
+    let parent = format!("PPid:\t{}", std::process::id());
+    let child = |entry: fs::DirEntry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
+        let status = fs::read_to_string(entry.path().join("status")).ok()?;
+        status.lines().any(|line| line == parent).then_some(pid)
+    };
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(child).collect())
+}

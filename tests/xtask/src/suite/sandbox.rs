@@ -1,0 +1,94 @@
+//! The namespaces of a test. Its interfaces, nftables tables, network settings and mounts end with them.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::{fs, thread};
+
+use anyhow::{Context, anyhow, ensure};
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+
+use crate::servers;
+
+const NONE: Option<&str> = None;
+const CGROUPS: &str = "/sys/fs/cgroup";
+/// Where `ip netns` keeps its names.
+const NAMED_NETWORKS: &str = "/run/netns";
+
+/// Without an address other than 127.0.0.1, the C library resolves no names to IPv4 addresses.
+const LOOPBACK: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
+
+/// A sealed copy of the binary in memory. Each engine would otherwise make its own, for its keeper.
+pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
+    let mut copy = File::from(memfd_create(
+        "berth-keeper",
+        MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING,
+    )?);
+    std::io::copy(&mut File::open(program)?, &mut copy)?;
+    let seals = SealFlag::F_SEAL_SHRINK
+        | SealFlag::F_SEAL_GROW
+        | SealFlag::F_SEAL_SEAL
+        | SealFlag::F_SEAL_FUTURE_WRITE;
+    fcntl(&copy, FcntlArg::F_ADD_SEALS(seals))?;
+    Ok(copy)
+}
+
+/// Runs `work` on a thread that has a private copy of the mounts, and these further new namespaces.
+fn isolated<T: Send>(more: CloneFlags, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+    let inside = || {
+        unshare(CloneFlags::CLONE_NEWNS | more).context("cannot make namespaces")?;
+        mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+        work()
+    };
+    thread::scope(|scope| scope.spawn(inside).join()).map_err(|_| anyhow!("the runner panicked"))?
+}
+
+/// Runs `work` where the unpacked servers appear to be installed.
+pub(super) fn with_servers<T: Send>(
+    folder: &Path,
+    work: impl FnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
+    fs::create_dir_all(NAMED_NETWORKS)?;
+    isolated(CloneFlags::empty(), || {
+        servers::overlay(folder)?;
+        work()
+    })
+}
+
+/// Starts a command in new mount and network namespaces; loopback is its only interface.
+pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
+    isolated(CloneFlags::CLONE_NEWNET, || {
+        // A sysfs shows the interfaces of the namespace that mounted it. The cgroups are carried over to the new one.
+        mount(
+            Some(CGROUPS),
+            NAMED_NETWORKS,
+            NONE,
+            MsFlags::MS_BIND | MsFlags::MS_REC,
+            NONE,
+        )?;
+        nix::mount::umount2("/sys", nix::mount::MntFlags::MNT_DETACH)?;
+        mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), NONE)?;
+        mount(Some(NAMED_NETWORKS), CGROUPS, NONE, MsFlags::MS_MOVE, NONE)?;
+        mount(
+            Some("tmpfs"),
+            NAMED_NETWORKS,
+            Some("tmpfs"),
+            MsFlags::empty(),
+            NONE,
+        )?;
+        let mut ip = Command::new("/sbin/ip")
+            .args(["-batch", "-"])
+            .stdin(Stdio::piped())
+            .spawn()?;
+        ip.stdin
+            .take()
+            .context("no pipe")?
+            .write_all(LOOPBACK.as_bytes())?;
+        ensure!(ip.wait()?.success(), "cannot set loopback up");
+        Ok(command.spawn()?)
+    })
+}

@@ -1,0 +1,171 @@
+//! Which test starts when. `tests/schedule.txt` gives the order and the groups.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::catalog::Test;
+
+const RULES: &str = include_str!("../../../schedule.txt");
+
+/// Tests start while fewer threads than this want each processor: enough to keep it busy, and few enough to meet timeouts.
+const TARGET_LOAD: f32 = 2.5;
+/// Tests for each processor, however idle the machine is.
+const MAX_TESTS: usize = 8;
+/// A younger test does not show in the load yet, and counts as one busy thread.
+const WARM_UP: Duration = Duration::from_millis(500);
+
+/// What a test needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Group {
+    /// It mostly waits for other processes.
+    Waiting,
+    /// It keeps a processor busy. One runs for each processor.
+    Heavy,
+    /// Its members lose their leader when they get no processor in time, so it never runs beside a heavy test.
+    Election,
+}
+
+/// The prefixes of full names below `[section]`, each with its line number.
+fn section(name: &str) -> impl Iterator<Item = (usize, &'static str)> {
+    let lines = RULES
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let from_title = lines.skip_while(move |(_, line)| {
+        line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) != Some(name)
+    });
+    from_title.skip(1).take_while(|(_, line)| !line.starts_with('['))
+}
+
+/// The line number of the first prefix in a section that a test has.
+fn position(name: &str, test: &Test) -> Option<usize> {
+    let full_name = test.full_name();
+    section(name)
+        .find(|(_, prefix)| full_name.starts_with(prefix))
+        .map(|(line, _)| line)
+}
+
+/// Whether `cargo xtask check` runs a test.
+pub(super) fn is_quick(test: &Test) -> bool {
+    position("quick", test).is_some()
+}
+
+/// A rule that matches nothing is about a test that was renamed.
+pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
+    let names: Vec<String> = tests.iter().map(Test::full_name).collect();
+    for (line, prefix) in ["election", "waiting", "heavy", "quick"]
+        .into_iter()
+        .flat_map(section)
+    {
+        let is_used = names.iter().any(|name| name.starts_with(prefix));
+        ensure!(
+            is_used,
+            "tests/schedule.txt:{}: no test begins with {prefix}",
+            line + 1
+        );
+    }
+    Ok(())
+}
+
+/// The tests that have not started, the next one last.
+#[derive(Debug)]
+pub(super) struct Queue {
+    tests: Vec<(Test, Group)>,
+    processors: usize,
+}
+
+impl Queue {
+    pub(super) fn new(tests: Vec<Test>, processors: usize) -> Self {
+        let groups = [
+            ("heavy", Group::Heavy),
+            ("election", Group::Election),
+            ("waiting", Group::Waiting),
+        ];
+        let rank = |test: &Test| {
+            let mut found = groups
+                .iter()
+                .filter_map(|(name, group)| Some((position(name, test)?, *group)));
+            found.next().unwrap_or((usize::MAX, Group::Waiting))
+        };
+        let mut ranked: Vec<_> = tests.into_iter().map(|test| (rank(&test), test)).collect();
+        ranked.sort_by_key(|((line, _), _)| *line);
+        let tests = ranked.into_iter().rev().map(|((_, group), test)| (test, group));
+        Self {
+            tests: tests.collect(),
+            processors,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.tests.is_empty()
+    }
+
+    /// The test to start now, given the groups and ages of those that run, and the machine's load.
+    pub(super) fn next(&mut self, running: &[(Group, Duration)], load: f32) -> Option<(Test, Group)> {
+        let young = running.iter().filter(|(_, age)| *age < WARM_UP).count();
+        let has_capacity = (load + young as f32) < TARGET_LOAD * self.processors as f32;
+        // Other programs may keep the load high.
+        if running.len() > self.processors && !has_capacity || running.len() >= MAX_TESTS * self.processors {
+            return None;
+        }
+        let count = |wanted: Group| running.iter().filter(|(group, _)| *group == wanted).count();
+        let (heavy, election) = (count(Group::Heavy), count(Group::Election));
+        let next = self.tests.iter().rposition(|(_, group)| match group {
+            Group::Waiting => true,
+            Group::Heavy => election == 0 && heavy < self.processors,
+            Group::Election => heavy == 0,
+        })?;
+        Some(self.tests.remove(next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+    use std::sync::Arc;
+
+    use super::super::catalog::Program;
+    use super::*;
+
+    fn queue(programs: &[&str]) -> Queue {
+        let test = |name: &&str| Test {
+            program: Arc::new(Program {
+                name: (*name).to_owned(),
+                path: PathBuf::new(),
+                directory: PathBuf::new(),
+            }),
+            name: "test".to_owned(),
+        };
+        Queue::new(programs.iter().map(test).collect(), 2)
+    }
+
+    fn next(queue: &mut Queue, running: &[Group], load: f32) -> Option<Group> {
+        let running: Vec<_> = running.iter().map(|group| (*group, WARM_UP)).collect();
+        queue.next(&running, load).map(|(_, group)| group)
+    }
+
+    #[test]
+    fn election_tests_never_run_beside_heavy_ones() {
+        let programs = ["berth-sim/seeds", "cluster"];
+        assert_eq!(
+            next(&mut queue(&programs), &[Group::Election], 0.0),
+            Some(Group::Election)
+        );
+        assert_eq!(
+            next(&mut queue(&programs), &[Group::Heavy], 0.0),
+            Some(Group::Heavy)
+        );
+        assert_eq!(next(&mut queue(&programs[..1]), &[Group::Election], 0.0), None);
+        assert_eq!(next(&mut queue(&programs), &[Group::Heavy; 2], 0.0), None);
+    }
+
+    #[test]
+    fn a_busy_machine_gets_fewer_tests_but_never_none() {
+        let starts = |running: usize, load: f32| {
+            next(&mut queue(&["cli"]), &vec![Group::Waiting; running], load).is_some()
+        };
+        assert!(starts(15, 1.0) && !starts(16, 1.0));
+        assert!(starts(2, 50.0) && !starts(3, 50.0));
+    }
+}
