@@ -96,7 +96,8 @@ const CLIENTS: [(&str, &str, &str, &str, bool); 16] = [
 
 fn make_authorities(desk: &Desk) {
     desk.authority("ca", RSA, "");
-    desk.authority("long", "rsa:5120", "");
+    // Four primes are found in a tenth of the time of two, and the public key is no different.
+    desk.authority("long", "rsa:5120 -pkeyopt rsa_keygen_primes:4", "");
     desk.authority("p521-ca", P521, "");
     desk.authority("p384-ca", P384, " -sha512");
     desk.authority("p256-ca", P256, " -sha512");
