@@ -2,7 +2,7 @@
 //!
 //! `configs/HEX` holds an image's configuration under its digest, `manifests/HEX` the manifest that it came by. `layers/HEX`
 //! is named by the digest of the plain archive: `diff` has the files, `size` their bytes, `archive` the compressed form that
-//! others get, and `archive.json` its digest. `names.json` has the names, `partial` what is still being downloaded, `init-1`
+//! others get, and `archive.json` its digest. `names.json` has the names, `named` when they were given, `partial` what is still being downloaded, `init-1`
 //! is the layer on top of all. Whatever becomes visible is complete and on disk: it is made below `tmp` and renamed.
 //!
 //! ```text
@@ -382,7 +382,7 @@ impl ImageStore {
         }
         if !new.names.is_empty() {
             self.set_names(|names| names.extend(new.names.iter().map(|name| (name.clone(), id.clone()))))?;
-            self.note_naming(&id);
+            self.note_naming(&id, &new.names);
         }
         self.state().image(&id)
     }

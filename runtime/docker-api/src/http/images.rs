@@ -136,7 +136,7 @@ pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -
 pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
     let image = api.engine.images().find(reference).await?;
     let parents = api.engine.images().parents().await?;
-    let named_at = api.engine.images().named_at(&image.id).await?;
+    let named_at = api.engine.images().named_at(reference).await?;
     let document = ImageInspect {
         id: image.id.clone(),
         repo_tags: image.names.clone(),

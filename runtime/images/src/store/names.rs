@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use super::{ImageStore, State, files, hex, write_file};
@@ -20,30 +21,53 @@ impl ImageStore {
         let _changing = self.changing();
         let (id, _) = self.state().find(source)?;
         self.set_names(|names| {
-            names.insert(target, id.clone());
+            names.insert(target.clone(), id.clone());
         })?;
-        self.note_naming(&id);
+        self.note_naming(&id, &[target]);
         Ok(())
     }
 
-    /// When an image was given a name last; none for one that has none.
+    /// When a name was given, or for an id when the image last got one; none for an image without a name.
     ///
     /// # Errors
     /// As [`ImageStore::resolve`], or when the disk refuses.
     pub fn named_at(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
-        let (id, _) = self.state().find(reference)?;
+        let (id, name) = self.state().find(reference)?;
         if self.state().names_of(&id).next().is_none() {
             return Ok(None);
         }
-        let read = fs::metadata(self.config_path(&id)).and_then(|file| file.modified());
+        let of_name = name.and_then(|name| fs::metadata(self.naming_path(&name)).ok());
+        let read = of_name
+            .map_or_else(|| fs::metadata(self.config_path(&id)), Ok)
+            .and_then(|file| file.modified());
         read.map(Some)
             .map_err(ImageError::io("reading when an image got its name"))
     }
 
-    /// Its configuration never changes, so that the time of that file is free to tell this.
-    pub(super) fn note_naming(&self, id: &str) {
-        let file = File::open(self.config_path(id));
-        if let Err(error) = file.and_then(|file| file.set_modified(SystemTime::now())) {
+    /// An empty file whose time says when a name was given.
+    fn naming_path(&self, name: &Reference) -> PathBuf {
+        let digest = crate::digest::of(name.to_string().as_bytes());
+        self.root.join("named").join(digest.trim_start_matches("sha256:"))
+    }
+
+    /// Notes the time for the `given` names, and for the image: its configuration never changes, so that file's time is free.
+    pub(super) fn note_naming(&self, id: &str, given: &[Reference]) {
+        let names: Vec<Reference> = self.state().names_of(id).cloned().collect();
+        let note = || {
+            let (config, now) = (File::open(self.config_path(id))?, SystemTime::now());
+            fs::create_dir_all(self.root.join("named"))?;
+            for name in names {
+                let path = self.naming_path(&name);
+                if given.contains(&name) {
+                    File::create(path)?.set_modified(now)?;
+                } else if !path.exists() {
+                    // An older version has given it.
+                    File::create(path)?.set_modified(config.metadata()?.modified()?)?;
+                }
+            }
+            config.set_modified(now)
+        };
+        if let Err(error) = note() {
             tracing::debug!(%error, id, "when an image got its name is not noted");
         }
     }
@@ -84,7 +108,11 @@ impl ImageStore {
         let bytes = files::encode_names(&names);
         write_file(&self.temporary(), &self.root.join("names.json"), &bytes)
             .map_err(ImageError::io("writing the names of images"))?;
-        self.state().names = names;
+        let before = std::mem::replace(&mut self.state().names, names.clone());
+        for gone in before.keys().filter(|name| !names.contains_key(name)) {
+            // It is missing if an older version has given the name.
+            drop(fs::remove_file(self.naming_path(gone)));
+        }
         Ok(())
     }
 }

@@ -599,5 +599,9 @@ fn an_image_tells_when_it_got_a_name() {
     let file = fs::File::open(store.config_path(&image.id)).unwrap();
     file.set_modified(old).unwrap();
     store.tag(&image.id, "app").unwrap();
-    assert!(store.named_at("app").unwrap().unwrap() > old);
+    let first = store.named_at("app").unwrap();
+    assert!(first.unwrap() > old);
+    store.tag("app", "other").unwrap();
+    assert_eq!(store.named_at("app").unwrap(), first);
+    assert!(store.named_at("other").unwrap() > first && store.named_at(&image.id).unwrap() > first);
 }
