@@ -38,6 +38,15 @@ pub(crate) async fn run(global: &Global, args: ComposeArgs) -> Outcome {
     if let ComposeCommand::Version(args) = &args.command {
         return operations::version(args);
     }
+    let is_cluster = |host: &str| host == "cluster" || host.ends_with(berth_wire::cluster::SOCKET);
+    if !global.host_typed
+        && !is_cluster(&global.host)
+        && std::env::var("DOCKER_HOST").is_ok_and(|host| is_cluster(&host))
+    {
+        crate::terminal::note(
+            "DOCKER_HOST names the cluster socket, but berth compose uses this host's own. For the cluster: berth -H cluster compose",
+        );
+    }
     let client = client(global)?;
     let asked = asked(&args)?;
     match args.command {

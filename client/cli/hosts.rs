@@ -37,7 +37,17 @@ pub(crate) async fn run(global: &Global, command: ClusterCommand) -> Outcome {
 
 async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
     let engine = client(global)?;
-    let is_in_one = engine.hosts().await.is_ok_and(|hosts| !hosts.is_empty());
+    let hosts = engine.hosts().await.unwrap_or_default();
+    let is_in_one = !hosts.is_empty();
+    if let Some(own) = hosts.iter().find(|row| row.is_own).map(|row| &row.host)
+        && !["", &own.address, &format!("{}:{}", own.address, own.port)].contains(&&*args.advertise_addr)
+    {
+        return Err(Failure::usage(format!(
+            "this host is in a cluster already, with the address {}. To change it: berth leave, then berth up or berth join with \
+             --advertise-addr",
+            own.address
+        )));
+    }
     if !is_in_one {
         if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
             return Err(Failure::usage(format!(
@@ -143,6 +153,11 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
         ));
     }
     print(&table(&hosts))?;
+    if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
+        note(
+            "this host reaches no majority of the store's members: it takes no writes, and the list may be out of date",
+        );
+    }
     say_what_two_can(&hosts);
     Ok(0)
 }

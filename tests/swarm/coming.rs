@@ -45,7 +45,13 @@ fn hosts_of_one_name_are_told_apart() {
         assert!(hosts.process(at).stop().success());
         hosts.begin(at, "raspberrypi");
     }
-    hosts.join_all();
+    let token = token(&hosts, 0, &[]);
+    std::thread::scope(|scope| {
+        for at in 1..3 {
+            let (hosts, token) = (&hosts, &token);
+            scope.spawn(move || hosts.berth(at, &["join", token]).ok().to_owned());
+        }
+    });
     let names: Vec<String> = listed(&hosts, 0)
         .iter()
         .map(|row| row["host"]["name"].as_str().unwrap().to_owned())
@@ -146,4 +152,37 @@ fn expired(id: &str, authority: &str, authority_key: &str) -> String {
     let key = KeyPair::generate().unwrap();
     let signed = params.signed_by(&key, &issuer).unwrap();
     key.serialize_pem() + &signed.pem() + authority
+}
+
+#[test]
+fn a_join_that_fails_after_its_admission_leaves_no_host_behind() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    let token = token(&hosts, 0, &["--advertise-addr", "192.0.2.77"]);
+    let refused = hosts.berth(1, &["join", &token, "--remote-addr", "192.0.2.1"]);
+    refused.refused("192.0.2.77:2377");
+    until("one host", PATIENCE, || {
+        (listed(&hosts, 0).len() == 1).then_some(())
+    });
+    assert!(listed(&hosts, 1).is_empty());
+    put(&hosts, 1, "own", "store");
+    hosts
+        .berth(0, &["up", "--advertise-addr", "192.0.2.1"])
+        .refused("berth leave");
+}
+
+#[test]
+fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
+    let mut hosts = crate::cluster(3);
+    let token = token(&hosts, 0, &[]);
+    hosts.process(1).kill();
+    for folder in ["data/cluster", "data/store", "data/store.before-join"] {
+        std::fs::remove_dir_all(hosts.path(1, folder)).unwrap();
+    }
+    hosts.begin(1, "host1");
+    hosts.berth(1, &["join", &token]).refused("berth hosts rm host1");
+    assert_eq!(listed(&hosts, 0).len(), 3);
+    hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
+    hosts.berth(1, &["join", &token]).ok();
+    crate::expect_voters(&hosts, 3);
 }

@@ -1,8 +1,8 @@
 //! `berth leave` and repeated joins: no record and no key is lost, and a refused command changes nothing.
 
-use berth_harness::{Hosts, need_root, request_unix, until};
+use berth_harness::{Hosts, request_unix, until};
 
-use crate::{PATIENCE, berth, door, expect_key, expect_voters, listed, put, sleeper};
+use crate::{PATIENCE, cluster, door, expect_key, expect_lost, listed, put, sleeper};
 
 fn join(hosts: &Hosts, at: u8, cluster: u8) {
     let line = hosts.berth(cluster, &["up"]).ok().to_owned();
@@ -12,10 +12,7 @@ fn join(hosts: &Hosts, at: u8, cluster: u8) {
 
 #[test]
 fn a_host_that_has_not_synced_does_not_take_itself_for_the_last_one() {
-    need_root();
-    let mut hosts = Hosts::start(&berth(), 4);
-    hosts.join_all();
-    expect_voters(&hosts, 3);
+    let mut hosts = cluster(4);
     sleeper(&door(&hosts, 0), "web", "-e constraint:node==host1").ok();
     hosts.power_off(3);
     hosts.begin(3, "host3");
@@ -29,14 +26,12 @@ fn a_host_that_has_not_synced_does_not_take_itself_for_the_last_one() {
     until("the three other hosts", PATIENCE, || {
         (listed(&hosts, 0).len() == 3).then_some(())
     });
-    assert!(hosts.berth(0, &["why", "web"]).stdout.contains("placed on host1"));
+    crate::expect_why(&hosts, 0, "web", "placed on host1");
 }
 
 #[test]
 fn the_keys_of_a_last_host_survive_its_next_cluster() {
-    need_root();
-    let hosts = Hosts::start(&berth(), 2);
-    hosts.join_all();
+    let hosts = cluster(2);
     put(&hosts, 0, "precious", "1");
     hosts.berth(0, &["leave"]).ok();
     hosts.berth(1, &["leave"]).ok();
@@ -58,10 +53,7 @@ fn the_keys_of_a_last_host_survive_its_next_cluster() {
 
 #[test]
 fn a_refused_leave_changes_nothing() {
-    need_root();
-    let mut hosts = Hosts::start(&berth(), 3);
-    hosts.join_all();
-    expect_voters(&hosts, 3);
+    let mut hosts = cluster(3);
     hosts.berth(0, &["hosts", "label", "host1", "storage=ssd"]).ok();
     let flags = "--restart always -l berth.single=true -e constraint:node==host1";
     sleeper(&door(&hosts, 0), "one", flags).ok();
@@ -69,9 +61,7 @@ fn a_refused_leave_changes_nothing() {
     let process = || own.ok(&["inspect", "-f", "{{.State.Pid}}", "one"]);
     let before = process();
     hosts.process(2).kill();
-    until("host2 to be lost", PATIENCE, || {
-        listed(&hosts, 1)[2]["silent"].is_u64().then_some(())
-    });
+    expect_lost(&hosts, 1, 2);
     // host0 would be left without a majority.
     let refused = hosts.berth(1, &["leave"]);
     refused.refused("the host stays in its cluster");
@@ -84,10 +74,7 @@ fn a_refused_leave_changes_nothing() {
 
 #[test]
 fn a_restarted_member_without_a_majority_leaves_by_force() {
-    need_root();
-    let mut hosts = Hosts::start(&berth(), 3);
-    hosts.join_all();
-    expect_voters(&hosts, 3);
+    let mut hosts = cluster(3);
     (0..3).for_each(|at| hosts.process(at).kill());
     hosts.begin(1, "host1");
     hosts.berth(1, &["leave", "--force"]).ok();
@@ -97,9 +84,7 @@ fn a_restarted_member_without_a_majority_leaves_by_force() {
 /// docker-py sends `force=False`.
 #[test]
 fn a_live_host_is_removed_only_by_force() {
-    need_root();
-    let hosts = Hosts::start(&berth(), 2);
-    hosts.join_all();
+    let hosts = cluster(2);
     let remove = |query: &str| {
         let target = format!("/v1.44/nodes/host1{query}");
         let response = request_unix(&hosts.path(0, "berth.sock"), "DELETE", &target, &[], b"");

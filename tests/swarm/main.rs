@@ -3,15 +3,20 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
 mod coming;
+mod commands;
+mod copied_disk;
 mod failing_over;
+mod gateways;
 mod leaving;
 mod losing;
 mod machines;
 mod moving;
+mod names;
 mod placing;
 mod renewing;
 mod setup;
 mod singles;
+mod status;
 mod upgrading;
 mod view;
 
@@ -76,6 +81,32 @@ fn expect_voters(hosts: &Hosts, count: usize) {
             .filter(|member| member["isLearner"] == false)
             .count();
         (voters == count).then_some(())
+    });
+}
+
+/// Starts so many hosts and makes one cluster of them.
+fn cluster(count: u8) -> Hosts {
+    berth_harness::need_root();
+    let hosts = Hosts::start(&berth(), count);
+    hosts.join_all();
+    expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+    hosts
+}
+
+/// Runs a shell line in the network of a host.
+fn shell(hosts: &Hosts, at: u8, line: &str) {
+    let mut command = std::process::Command::new("sh");
+    hosts
+        .lan
+        .on(at, || berth_harness::run(command.args(["-ec", line]), PATIENCE))
+        .ok();
+}
+
+/// Waits until host `at` lists a host as silent.
+fn expect_lost(hosts: &Hosts, at: u8, lost: u8) {
+    until(&format!("host{lost} to be lost"), PATIENCE, || {
+        let is_lost = |row: &Value| row["host"]["name"] == format!("host{lost}") && row["silent"].is_u64();
+        listed(hosts, at).iter().any(is_lost).then_some(())
     });
 }
 

@@ -45,9 +45,11 @@ impl HostStore {
         }
         let own = berth_cluster::own_host(&args.data_dir)?;
         let odd_voters = Arc::new(AtomicBool::new(true));
-        let role = own.as_ref().map_or(StoreRole::Alone, |own| {
-            berth_cluster::role_of(&args.data_dir, own, &odd_voters)
-        });
+        let (role, is_duplicate) = match &own {
+            None => (StoreRole::Alone, false),
+            Some(own) if berth_cluster::is_duplicate(&args.data_dir, own).await => (StoreRole::Nothing, true),
+            Some(own) => (berth_cluster::role_of(&args.data_dir, own, &odd_voters), false),
+        };
         let door = (
             api.socket.with_file_name(berth_wire::cluster::SOCKET),
             api.socket_group.clone(),
@@ -80,7 +82,7 @@ impl HostStore {
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
         drop(pages.0.set(Arc::downgrade(&cluster)));
         if let Some(own) = own {
-            cluster.resume(own).await?;
+            cluster.resume(own, is_duplicate).await?;
         }
         Ok(Self {
             half,

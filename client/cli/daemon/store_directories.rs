@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `store` | the data of the store that runs, or of a gateway's own store |
 //! | `store.before-join` | the host's own data, while `store` is a member of a cluster |
+//! | `store.is-member` | an empty file that says so; older versions could leave a `store.before-join` behind without that |
 //! | `store.left-N` | data that no store uses any more; only an operator removes it |
 
 use std::fs::{self, File};
@@ -17,6 +18,7 @@ use anyhow::Context;
 pub(super) struct StoreDirectories {
     current: PathBuf,
     saved: PathBuf,
+    marker: PathBuf,
     /// Directories that were set aside and not yet reported to a client.
     set_aside: Mutex<Vec<PathBuf>>,
 }
@@ -25,23 +27,25 @@ impl StoreDirectories {
     pub(super) fn new(current: PathBuf) -> Self {
         Self {
             saved: current.with_extension("before-join"),
+            marker: current.with_extension("is-member"),
             current,
             set_aside: Mutex::default(),
         }
     }
 
     pub(super) fn has_saved(&self) -> bool {
-        self.saved.exists()
+        self.saved.exists() && self.marker.exists()
     }
 
     /// Frees the data directory for a new member. If an interrupted attempt has saved the host's data already, the directory holds
     /// that attempt's member.
     pub(super) fn save(&self) -> anyhow::Result<()> {
         if self.has_saved() {
-            self.put_aside(&self.current)
-        } else {
-            rename(&self.current, &self.saved)
+            return self.put_aside(&self.current);
         }
+        self.retire_saved()?;
+        File::create(&self.marker).with_context(|| format!("creating {}", self.marker.display()))?;
+        rename(&self.current, &self.saved)
     }
 
     /// Undoes [`Self::save`] when the new member did not start. It never had a vote or a client, so its files are removed.
@@ -50,19 +54,23 @@ impl StoreDirectories {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("removing {}", self.current.display()))
             }
-            Ok(()) | Err(_) => rename(&self.saved, &self.current),
+            Ok(()) | Err(_) => self.restore(),
         }
     }
 
     /// Sets a member's data aside, and brings back the host's own if it had any.
     pub(super) fn restore(&self) -> anyhow::Result<()> {
         self.put_aside(&self.current)?;
-        rename(&self.saved, &self.current)
+        rename(&self.saved, &self.current)?;
+        self.retire_saved()
     }
 
     /// The saved data will not be restored: the host goes on with the data that it has now.
     pub(super) fn retire_saved(&self) -> anyhow::Result<()> {
-        self.put_aside(&self.saved)
+        self.put_aside(&self.saved)?;
+        // Without the saved data it means nothing.
+        drop(fs::remove_file(&self.marker));
+        Ok(())
     }
 
     pub(super) fn take_set_aside(&self) -> Vec<PathBuf> {
@@ -97,6 +105,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn data_that_an_older_version_left_behind_is_not_taken_for_the_hosts_own() -> anyhow::Result<()> {
+        let folder = tempfile::tempdir()?;
+        fs::create_dir_all(folder.path().join("store/own"))?;
+        fs::create_dir_all(folder.path().join("store.before-join/obsolete"))?;
+        let directories = StoreDirectories::new(folder.path().join("store"));
+        assert!(!directories.has_saved());
+        directories.save()?;
+        directories.restore()?;
+        assert!(
+            folder.path().join("store/own").exists() && folder.path().join("store.left-1/obsolete").exists()
+        );
+        Ok(())
+    }
+
+    #[test]
     fn no_order_of_joins_and_leaves_deletes_data() -> anyhow::Result<()> {
         let steps = [
             StoreDirectories::save,
@@ -112,7 +135,10 @@ mod tests {
                     created += 1;
                 }
                 steps[step](&directories)?;
-                assert_eq!(fs::read_dir(folder.path())?.count(), created, "order {order}");
+                let kept = fs::read_dir(folder.path())?
+                    .flatten()
+                    .filter(|entry| entry.path().is_dir());
+                assert_eq!(kept.count(), created, "order {order}");
             }
         }
         Ok(())

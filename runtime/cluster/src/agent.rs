@@ -21,6 +21,8 @@ use crate::refusal::Refusal;
 
 /// Seconds that a host counts as there without a word. It says one at each [`BEAT`]: two may be lost.
 const LEASE: u64 = 3 * BEAT.as_secs();
+/// When a renewal takes longer, a gateway looks for a better member.
+const SLOW_RENEWAL: Duration = Duration::from_millis(700);
 /// Seconds that it counts as there after its process has ended and left the containers running.
 const STRETCHED: u64 = 60;
 /// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
@@ -57,8 +59,18 @@ pub(crate) async fn hold_lease(store: EtcdClient, host: Arc<Active>) {
             ..SetOptions::default()
         };
         let begun = Instant::now();
-        match store.set(&key, word, &options).await {
+        let mut renewal = std::pin::pin!(store.set(&key, word, &options));
+        let prompt = timeout_at(begun + SLOW_RENEWAL, &mut renewal).await;
+        if !matches!(prompt, Ok(Ok(_))) {
+            host.upstreams.suspected.notify_one();
+        }
+        let result = match prompt {
+            Ok(result) => result,
+            Err(_) => renewal.await,
+        };
+        match result {
             Ok(answer) => {
+                host.renewed.send_replace(Instant::now());
                 host.confirm_lease_write(write, LEASE, answer.event.node.modified_index)
                     .await;
                 is_held = true;

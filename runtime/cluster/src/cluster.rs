@@ -25,6 +25,7 @@ use http::{HeaderName, HeaderValue};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::agent::{hold_lease, step_away, tell_status};
 use crate::copies::Fetching;
@@ -35,23 +36,28 @@ use crate::engines::{KeptConnections, keep_warm};
 use crate::entrance::Entrance;
 use crate::own_host::{Folder, OwnHost};
 use crate::refusal::Refusal;
-use crate::relay::Relay;
+use crate::relay::{Relay, Upstreams};
 use crate::roles::{Advertised, StoreHalf};
 use crate::singles::{Deadlines, Singles};
 use crate::state::{View, follow};
 use crate::ways::Ways;
 
 mod change;
+mod duplicate;
 mod leave;
 mod member;
 mod place;
 mod renewal;
 mod upkeep;
 
+pub use duplicate::is_duplicate;
 pub use member::role_of;
 
 /// Longest wait for the store when a host renews its lease or writes about containers; then it tries again.
 const LONGEST_WRITE: Duration = Duration::from_secs(2);
+
+/// How long a request waits for the first read of the state; an election fits in.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a cluster has to know of this process.
 #[derive(Debug, Clone)]
@@ -83,6 +89,11 @@ pub(crate) struct Active {
     pub(crate) key: String,
     pub(crate) folder: Folder,
     pub(crate) ways: Arc<Ways>,
+    pub(crate) upstreams: Arc<Upstreams>,
+    /// When the host's lease was last renewed, or this process has started.
+    pub(crate) renewed: watch::Sender<Instant>,
+    /// Another machine is this host; see [`duplicate`].
+    duplicate: AtomicBool,
     /// A client with the hosts' key.
     pub(crate) store: EtcdClient,
     /// The same for many small writes.
@@ -128,6 +139,22 @@ impl Active {
         self.news.for_status.notify_one();
     }
 
+    /// Gives a host that has just started a moment to read the state.
+    pub(crate) async fn until_synced(&self) {
+        self.until(SYNC_TIMEOUT, |view| view.is_known.then_some(())).await;
+    }
+
+    /// An error until the state has been read from a majority: an empty view does not mean that the cluster has nothing.
+    pub(crate) fn require_synced(&self) -> Result<(), Refusal> {
+        if self.view.borrow().is_known {
+            return Ok(());
+        }
+        Err(Refusal::unavailable(
+            "this host has not reached a majority of the cluster's store since it started: berth hosts shows which hosts are \
+             silent. The host's own socket works without them",
+        ))
+    }
+
     /// Waits until something is found in the view; none after `limit`, or when the host has left.
     pub(crate) async fn until<T>(
         &self,
@@ -168,7 +195,7 @@ impl Active {
     }
 
     /// What the others are to know.
-    fn document(&self) -> HostDocument {
+    pub(crate) fn document(&self) -> HostDocument {
         let own = self.own();
         HostDocument {
             is_member: own.is_member,
@@ -191,8 +218,6 @@ struct Running {
     relay: Option<Relay>,
     /// Where the store of this host serves clients, if it is a member.
     store_at: watch::Sender<Option<SocketAddr>>,
-    /// `HOST:PORT` of hosts with a member, for the relay.
-    members: watch::Sender<Vec<String>>,
 }
 
 /// The cluster of this process, if there is one.
@@ -244,7 +269,7 @@ impl Cluster {
     pub async fn engine_ends(&self, keeps_containers: bool) {
         let Some(active) = self.active() else { return };
         self.stop_agents().await;
-        if keeps_containers {
+        if keeps_containers && !active.is_duplicate() {
             step_away(&active).await;
         }
     }
@@ -252,7 +277,8 @@ impl Cluster {
     /// How containers are to be registered; none without a cluster.
     #[must_use]
     pub fn advertised(&self) -> Option<Advertised> {
-        self.active().map(|active| active.advertised())
+        let active = self.active().filter(|active| !active.is_duplicate());
+        active.map(|active| active.advertised())
     }
 
     /// The engine wants to start a container after its own start. None lets it; else the answer comes when the cluster has said
@@ -278,7 +304,8 @@ impl Cluster {
                 }
             };
             tokio::select! {
-                () = allowed => true,
+                // The original runs it.
+                () = allowed => !active.is_duplicate(),
                 _ = fences.wait_for(|fences| !fences.contains_key(&id)) => false,
             }
         })
@@ -306,13 +333,17 @@ impl Cluster {
         self.deadlines.subscribe()
     }
 
-    /// Goes on as the host that this one was. Its store has its role already.
+    /// Goes on as the host that this one was, or as its [duplicate](is_duplicate). Its store has its role already.
     ///
     /// # Errors
     /// When a port is taken or a file is missing.
-    pub async fn resume(&self, own: OwnHost) -> Result<(), Refusal> {
+    pub async fn resume(&self, own: OwnHost, is_duplicate: bool) -> Result<(), Refusal> {
         let _changing = self.changing.lock().await;
-        let listener = listen(&own).await?;
+        let listener = if is_duplicate {
+            None
+        } else {
+            Some(listen(&own).await?)
+        };
         self.begin(own, listener).await
     }
 
@@ -341,6 +372,9 @@ impl Cluster {
     /// Starts the tasks that speak for this host in the store.
     fn start_agents(&self, active: &Arc<Active>) -> JoinSet<()> {
         let mut agents = JoinSet::new();
+        if active.is_duplicate() {
+            return agents;
+        }
         // The renewals keep the connection open for the rare status.
         let store = active.store.clone().keeping_connections_for(KEPT_CONNECTION);
         agents.spawn(hold_lease(
@@ -363,29 +397,34 @@ impl Cluster {
         agents.unwrap_or_default().shutdown().await;
     }
 
-    /// Starts everything of a host that belongs to a cluster.
-    async fn begin(&self, own: OwnHost, listener: TcpListener) -> Result<(), Refusal> {
+    /// Starts everything of a host that belongs to a cluster. A duplicate has no port for other hosts, and only follows the state.
+    async fn begin(&self, own: OwnHost, listener: Option<TcpListener>) -> Result<(), Refusal> {
         let ways = Arc::new(Ways::open(self.folder.clone())?);
+        let upstreams = Arc::new(Upstreams::new(Arc::clone(&ways), own.entrances.clone())?);
+        let addresses = self.half.addresses();
+        let (relay, store) = if listener.is_none() {
+            duplicate::private_relay(&own, &upstreams).await?
+        } else if own.is_member {
+            (None, self.store.clone())
+        } else {
+            (
+                Some(Relay::start(&addresses, &upstreams).await?),
+                self.store.clone(),
+            )
+        };
         let key = HeaderValue::from_str(&own.key)
             .map_err(|error| Refusal::failed("reading the host's key", &error))?;
-        let store = self
-            .store
-            .clone()
-            .with_header(HeaderName::from_static(HOSTS_KEY), key);
+        let store = store.with_header(HeaderName::from_static(HOSTS_KEY), key);
         let (views, view) = watch::channel(Arc::default());
-        let addresses = self.half.addresses();
-        let (members, known) = watch::channel(own.entrances.clone());
-        let relay = if own.is_member {
-            None
-        } else {
-            Some(Relay::start(&addresses, Arc::clone(&ways), known).await?)
-        };
         let store_at = watch::Sender::new(addresses.first().copied().filter(|_| own.is_member));
         let active = Arc::new(Active {
             id: own.id.clone(),
             key: own.key.clone(),
             folder: self.folder.clone(),
             ways,
+            upstreams,
+            renewed: watch::Sender::new(Instant::now()),
+            duplicate: listener.is_none().into(),
             store: store.clone(),
             writer: store.clone().keeping_connections().with_limit(LONGEST_WRITE),
             view,
@@ -402,15 +441,14 @@ impl Cluster {
             settings: self.settings.clone(),
             own: Mutex::new(own),
         });
-        let entrance = Arc::new(Entrance {
-            host: Arc::clone(&active),
-            store: store_at.subscribe(),
-        });
         let door = Arc::new(Door::new(Arc::clone(&active)));
         let socket = self.half.open_door().await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(follow(store.keeping_connections(), views));
-        tasks.spawn(entrance.serve(listener));
+        if let Some(listener) = listener {
+            let (host, store) = (Arc::clone(&active), store_at.subscribe());
+            tasks.spawn(Arc::new(Entrance { host, store }).serve(listener));
+        }
         tasks.spawn(keep_warm(Arc::clone(&active)));
         tasks.spawn(door.serve(socket));
         let agents = self.start_agents(&active);
@@ -420,7 +458,6 @@ impl Cluster {
             agents,
             relay,
             store_at,
-            members,
         });
         Ok(())
     }

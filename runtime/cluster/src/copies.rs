@@ -17,7 +17,7 @@ pub(crate) use images::Fetching;
 use look::Look;
 
 pub(crate) mod documents;
-mod facts;
+pub(crate) mod facts;
 mod images;
 mod look;
 pub(crate) mod news;

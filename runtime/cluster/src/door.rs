@@ -8,7 +8,7 @@
 //! Each request has a connection of its own, and so has each answer: the client is told so (`Connection: close`). What a client turns its
 //! connection into, a terminal or an archive, needs no word of this file.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,8 +29,8 @@ use crate::refusal::Refusal;
 use crate::ways::LONGEST_WAY;
 use head::Head;
 
+mod commands;
 mod create;
-mod ending;
 mod events;
 mod find;
 mod forward;
@@ -42,6 +42,7 @@ mod names;
 mod networks;
 mod pins;
 mod request;
+mod volumes;
 
 /// Longest wait for another host's answer about one thing: a busy host must not be taken for one that does not have it.
 const LONGEST_ANSWER: Duration = Duration::from_secs(5);
@@ -57,6 +58,8 @@ pub(crate) struct Door {
     host: Arc<Active>,
     /// The hosts of processes that were added to containers lately.
     execs: Mutex<HashMap<String, String>>,
+    /// Names for which `volume create` has returned the volume of another host.
+    requested_volumes: Mutex<HashSet<String>>,
 }
 
 /// Whose a request is.
@@ -80,6 +83,7 @@ impl Door {
         Self {
             host,
             execs: Mutex::default(),
+            requested_volumes: Mutex::default(),
         }
     }
 
@@ -113,10 +117,22 @@ impl Door {
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         let outcome = match (head.method.as_str(), &segments[..]) {
+            (method, _) if self.host.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
+                .host
+                .refuse_on_duplicate()
+                .map(|()| Plan::Answer(StatusCode::OK, json!(null))),
             ("GET", ["events"]) => return self.events(&head, client).await,
             ("POST", ["containers", "create"]) => {
                 let body = head.read_body(&mut client).await?;
                 self.create(&head, &body).await
+            }
+            ("POST", ["containers", reference, "update"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.update(&head, reference, &body).await
+            }
+            ("POST", ["volumes", "create"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.create_volume(&head, &body).await
             }
             ("POST", ["networks", network, "connect" | "disconnect"]) => {
                 let body = head.read_body(&mut client).await?;
@@ -156,7 +172,7 @@ impl Door {
             ("GET", ["networks"]) => self.networks(head).await,
             ("GET", ["volumes"]) => self.volumes(head).await,
             ("GET", ["system", "df"]) => self.disk_use(head).await,
-            ("POST", [kind, "prune"]) if *kind != "build" => self.prune(head),
+            ("POST", [kind, "prune"]) if *kind != "build" || lists::names_node(head) => self.prune(head),
             ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
             ("POST", ["containers", reference, "stop"]) => self.stop(head, reference).await,
@@ -186,16 +202,21 @@ impl Door {
                 Ok(Plan::Of(host, head.target.clone()))
             }
             (_, ["exec", id, ..]) => Ok(Plan::Of(self.find_exec(id).await?, head.target.clone())),
-            (_, [kind @ ("networks" | "volumes"), name, ..]) if !matches!(*name, "create") => {
-                let host = self.find_named(kind, name).await;
-                Ok(Plan::Of(host, head.target.clone()))
+            (_, ["volumes", name, ..]) => Ok(Plan::Of(self.find_volume(name).await?, head.target.clone())),
+            (_, ["networks", name, ..]) if *name != "create" => {
+                Ok(Plan::Of(self.find_network(name).await, head.target.clone()))
             }
             _ => own(),
         }
     }
 
     fn hosts(&self) -> Vec<Arc<HostDocument>> {
-        self.host.view.borrow().hosts.values().cloned().collect()
+        let mut hosts = self.host.view.borrow().hosts.clone();
+        // The view may not have synced yet.
+        if !hosts.contains_key(&self.host.id) {
+            hosts.insert(self.host.id.clone(), Arc::new(self.host.document()));
+        }
+        hosts.values().cloned().collect()
     }
 
     /// Asks all engines at once, for a list. A host that is silent costs a second.

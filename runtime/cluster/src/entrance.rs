@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::authority::Pair;
 use crate::cluster::Active;
-use crate::join::{self, AUTHORITY_KEY, Granted, JOIN, RENEW};
+use crate::join::{self, AUTHORITY_KEY, DUPLICATE, Granted, JOIN, RENEW};
 use crate::own_host::{AUTHORITY, AUTHORITY_KEY as AUTHORITY_KEY_FILE};
 use crate::refusal::Refusal;
 use crate::ways::{Purpose, holds_for, probe_silence};
@@ -48,6 +48,7 @@ pub(crate) struct Entrance {
 
 /// Who called.
 struct Caller {
+    address: IpAddr,
     /// The host that its certificate names, and whether that holds now.
     host: Option<(String, bool)>,
 }
@@ -81,9 +82,10 @@ impl Entrance {
         probe_silence(&stream)?;
         let shaking = timeout(HANDSHAKE, self.host.ways.acceptor().accept(stream));
         let mut stream = shaking.await.map_err(|_| io::ErrorKind::TimedOut)??;
-        let (_, session) = stream.get_ref();
+        let (socket, session) = stream.get_ref();
         let shown = session.peer_certificates().and_then(|shown| shown.first());
         let caller = Caller {
+            address: socket.peer_addr()?.ip().to_canonical(),
             host: shown.and_then(|shown| {
                 let name = berth_tls::common_name(shown)?;
                 Some((name.to_string(), holds_for(shown).is_some()))
@@ -163,6 +165,14 @@ impl Entrance {
                 let renewal: join::Renewal = read(request).await?;
                 let text = self.authority()?.sign(host, &renewal.public_key)?;
                 document(&Granted { text })
+            }
+            (DUPLICATE, Some((host, _))) if *host == self.host.id => {
+                let is_other = read::<String>(request).await? != self.host.lease;
+                if is_other {
+                    let address = caller.address;
+                    tracing::error!(%address, "another machine has a copied disk of this host: run berth leave there, and then berth join");
+                }
+                document(&is_other)
             }
             (AUTHORITY_KEY, Some(_)) if self.is_known(caller) => {
                 let text = self.host.folder.read(AUTHORITY_KEY_FILE)?;

@@ -26,6 +26,7 @@ use berth_scheduler::keys::{membership, of as key};
 /// The requests at the entrance.
 pub(crate) const JOIN: &str = "/join";
 pub(crate) const RENEW: &str = "/renew";
+pub(crate) const DUPLICATE: &str = "/duplicate";
 pub(crate) const AUTHORITY_KEY: &str = "/authority";
 
 /// Where other hosts reach one, unless something else is said.
@@ -133,7 +134,7 @@ pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admiss
     }
     Err(Refusal::unavailable(format!(
         "no host of the cluster is reached from here ({}): open its port {PORT} for this host, or name another address with \
-         --remote-addr",
+         --remote-addr. If that is not the host's address and port, the token was cut short",
         silent.join("; ")
     )))
 }
@@ -205,6 +206,15 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
         let state = Confirmed::read(host.store).await.map_err(failed)?;
         if !state.hosts.contains_key(host.id) {
             return Err(Refusal::unavailable(format!("{} has left the cluster", host.own)));
+        }
+        let is_replaced =
+            |old: &&Arc<HostDocument>| old.is_member && old.id != asked.id && old.address == asked.address;
+        if let Some(old) = state.hosts.values().find(is_replaced) {
+            return Err(Refusal::wrong(format!(
+                "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm {0} on another host \
+                 and join again",
+                old.name, old.address
+            )));
         }
         let document = HostDocument {
             name: free_name(&state, &asked.id, &asked.name),

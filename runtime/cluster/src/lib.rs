@@ -35,12 +35,13 @@ mod roles;
 mod schedule;
 mod singles;
 mod state;
+mod status;
 mod steering;
 mod swarm;
 mod token;
 mod ways;
 
-pub use cluster::{Cluster, ClusterSettings, role_of};
+pub use cluster::{Cluster, ClusterSettings, is_duplicate, role_of};
 pub use own_host::{OwnHost, own_host};
 pub use refusal::Refusal;
 pub use relay::Relay;

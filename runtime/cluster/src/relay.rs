@@ -1,21 +1,29 @@
-//! The keys API on a host whose store is no member: each connection goes on to one that is.
+//! The keys API on a gateway: each connection is forwarded to a member of the store.
+//!
+//! The gateway uses one member at a time. Its own lease renewals go the same way, so they show within one heartbeat that this member
+//! is cut off or silent. Then all members are probed, and if another one is in a better state, the connections to the old one are
+//! closed: their clients connect again.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::Method;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::random_word;
+use crate::exchange::ask;
 use crate::refusal::Refusal;
 use crate::ways::{Purpose, Ways, probe_closely, probe_silence};
 
+/// How long a member may take to report its health.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the addresses may still belong to the store that has just ended.
 const HELD: Duration = Duration::from_secs(5);
 /// Pause after a failed accept or bind.
@@ -27,37 +35,46 @@ pub struct Relay {
     tasks: JoinSet<()>,
 }
 
-/// What the connections share.
+/// The members that a gateway can use.
 #[derive(Debug)]
-struct Way {
+pub(crate) struct Upstreams {
     ways: Arc<Ways>,
     /// `HOST:PORT` of hosts with a member.
-    members: watch::Receiver<Vec<String>>,
-    /// The member that answered last.
-    preferred: AtomicUsize,
+    pub(crate) members: watch::Sender<Vec<String>>,
+    /// The one in use; empty before the first connection.
+    current: watch::Sender<String>,
+    /// Gateways begin with different members, which share the load.
+    offset: usize,
+    /// Notified when a request to the store has failed or is slow.
+    pub(crate) suspected: Notify,
+}
+
+/// The state of a member, the best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Healthy,
+    Reachable,
+    Unreachable,
 }
 
 impl Relay {
-    /// Takes the addresses.
-    pub(crate) async fn start(
-        addresses: &[SocketAddr],
-        ways: Arc<Ways>,
-        members: watch::Receiver<Vec<String>>,
-    ) -> Result<Self, Refusal> {
-        let way = Arc::new(Way {
-            ways,
-            members,
-            // Gateways begin with different members, which share the work then.
-            preferred: AtomicUsize::new(random_word()?.bytes().map(usize::from).sum()),
-        });
-        let mut tasks = JoinSet::new();
+    /// Listens on the addresses.
+    pub(crate) async fn start(addresses: &[SocketAddr], upstreams: &Arc<Upstreams>) -> Result<Self, Refusal> {
+        let mut listeners = Vec::new();
         for address in addresses {
-            let listener = bind(*address).await;
-            let listener =
-                listener.map_err(|error| Refusal::failed(&format!("listening on {address}"), &error))?;
-            tasks.spawn(accept(listener, Arc::clone(&way)));
+            let failed = |error| Refusal::failed(&format!("listening on {address}"), &error);
+            listeners.push(bind(*address).await.map_err(failed)?);
         }
-        Ok(Self { tasks })
+        Ok(Self::serve(listeners, upstreams))
+    }
+
+    pub(crate) fn serve(listeners: Vec<TcpListener>, upstreams: &Arc<Upstreams>) -> Self {
+        let mut tasks = JoinSet::new();
+        for listener in listeners {
+            tasks.spawn(accept(listener, Arc::clone(upstreams)));
+        }
+        tasks.spawn(Arc::clone(upstreams).supervise());
+        Self { tasks }
     }
 
     /// Returns when the addresses are free. A relay that is only dropped gives them up a moment later.
@@ -79,16 +96,16 @@ pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-async fn accept(listener: TcpListener, way: Arc<Way>) {
+async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
     // They end with the relay.
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((client, _)) => {
-                let way = Arc::clone(&way);
+                let upstreams = Arc::clone(&upstreams);
                 connections.spawn(async move {
-                    if let Err(error) = way.attend(client).await {
+                    if let Err(error) = upstreams.forward(client).await {
                         tracing::debug!(%error, "a connection to the cluster's store ended");
                     }
                 });
@@ -101,25 +118,86 @@ async fn accept(listener: TcpListener, way: Arc<Way>) {
     }
 }
 
-impl Way {
-    async fn attend(&self, mut client: TcpStream) -> io::Result<()> {
+impl Upstreams {
+    pub(crate) fn new(ways: Arc<Ways>, members: Vec<String>) -> Result<Self, Refusal> {
+        Ok(Self {
+            ways,
+            members: watch::Sender::new(members),
+            current: watch::Sender::default(),
+            offset: random_word()?.bytes().map(usize::from).sum(),
+            suspected: Notify::new(),
+        })
+    }
+
+    /// All members in the order in which they are tried: the current one first.
+    fn candidates(&self) -> Vec<String> {
+        let mut members = self.members.borrow().clone();
+        let current = members
+            .iter()
+            .position(|member| *member == *self.current.borrow());
+        let first = current.or(self.offset.checked_rem(members.len()));
+        members.rotate_left(first.unwrap_or(0));
+        members
+    }
+
+    async fn forward(&self, mut client: TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         probe_silence(&client)?;
-        let members = self.members.borrow().clone();
-        let first = self.preferred.load(Ordering::Relaxed);
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
-        for number in first..first + members.len() {
-            let number = number % members.len();
-            match self.ways.call(&members[number], Purpose::Store).await {
-                Ok(mut member) => {
-                    self.preferred.store(number, Ordering::Relaxed);
-                    probe_closely(member.get_ref().0)?;
-                    copy_bidirectional(&mut client, &mut member).await?;
-                    return Ok(());
+        let mut current = self.current.subscribe();
+        for address in self.candidates() {
+            let mut member = match self.ways.call(&address, Purpose::Store).await {
+                Ok(member) => member,
+                Err(error) => {
+                    self.suspected.notify_one();
+                    last = error;
+                    continue;
                 }
-                Err(error) => last = error,
-            }
+            };
+            probe_closely(member.get_ref().0)?;
+            // The first choice closes no connection.
+            self.current.send_if_modified(|current| {
+                if current.is_empty() {
+                    current.clone_from(&address);
+                }
+                false
+            });
+            let replaced = async { while current.changed().await.is_ok() && *current.borrow() == address {} };
+            return tokio::select! {
+                copied = copy_bidirectional(&mut client, &mut member) => copied.map(drop),
+                () = replaced => Ok(()),
+            };
         }
         Err(last)
+    }
+
+    /// Switches to the best member whenever the current one is suspected.
+    async fn supervise(self: Arc<Self>) {
+        loop {
+            self.suspected.notified().await;
+            let mut probes = JoinSet::new();
+            for (order, address) in self.candidates().into_iter().enumerate() {
+                let upstreams = Arc::clone(&self);
+                probes.spawn(async move { (upstreams.health(&address).await, order, address) });
+            }
+            let best = probes.join_all().await.into_iter().min();
+            if let Some((Health::Healthy | Health::Reachable, _, address)) = best
+                && address != *self.current.borrow()
+            {
+                tracing::info!(member = address, "the gateway uses another member of the store");
+                self.current.send_replace(address);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn health(&self, address: &str) -> Health {
+        let Ok(member) = self.ways.call(address, Purpose::Store).await else {
+            return Health::Unreachable;
+        };
+        match ask(member, Method::GET, "/health", Bytes::new(), HEALTH_TIMEOUT).await {
+            Ok(response) if response.status.is_success() => Health::Healthy,
+            Ok(_) | Err(_) => Health::Reachable,
+        }
     }
 }

@@ -57,6 +57,18 @@ impl View {
         view
     }
 
+    /// What one member has, however old that is. It is for display only.
+    pub(crate) async fn unconfirmed(store: &EtcdClient) -> Option<View> {
+        let listing = store
+            .send(&KeysCall::get(DIRECTORY, true, false, false))
+            .await
+            .ok()?;
+        Some(View {
+            is_known: false,
+            ..View::of(listing.event.node, listing.index, &View::default())
+        })
+    }
+
     /// A key has this value from now on, or is gone.
     fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.state.apply(key, value, index);

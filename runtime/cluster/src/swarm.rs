@@ -80,6 +80,15 @@ impl Cluster {
                 )),
                 _ => return None,
             },
+            // `docker inspect NAME` tries each kind, and gives up at any other error than this one.
+            ("GET", [kind @ ("services" | "tasks" | "secrets" | "configs"), name]) => Err(Refusal {
+                status: 404,
+                message: format!("{} {name} not found", kind.trim_end_matches('s')),
+            }),
+            (_, [kind @ ("services" | "tasks" | "secrets" | "configs"), ..]) => Err(Refusal {
+                status: 501,
+                message: format!("Swarm's {kind} are not supported yet"),
+            }),
             ("GET", ["swarm"]) => self.swarm().await,
             // Nothing of a Swarm's settings counts here but the wish for another token.
             ("POST", ["swarm", "update"]) => {
@@ -88,7 +97,7 @@ impl Cluster {
                     false => Ok(Value::Null),
                 }
             }
-            ("GET", ["nodes"]) => found(self.rows().iter().map(node).collect::<Vec<_>>()),
+            ("GET", ["nodes"]) => found(self.rows_with_votes().await.iter().map(node).collect::<Vec<_>>()),
             ("GET", ["nodes", id]) => self.row(id).map(|row| node(&row)),
             ("DELETE", ["nodes", id]) => self.remove(id, flag(query, "force")).await.map(|()| Value::Null),
             ("GET", ["berth", "hosts"]) => found(self.rows_with_votes().await),
@@ -106,6 +115,13 @@ impl Cluster {
     /// Requests about placement and machines; `None` for others.
     async fn steer(&self, method: &str, path: &[&str], body: &[u8]) -> Result<Option<Value>, Refusal> {
         let active = self.active().ok_or_else(no_cluster)?;
+        if method != "GET" {
+            active.refuse_on_duplicate()?;
+        }
+        if matches!(path, ["berth", "placements" | "moves", ..]) {
+            active.until_synced().await;
+            active.require_synced()?;
+        }
         match (method, path) {
             ("GET", ["berth", "placements"]) => return found(active.placements(None)).map(Some),
             ("GET", ["berth", "placements", name]) => return found(active.placements(Some(name))).map(Some),
@@ -156,8 +172,10 @@ impl Cluster {
 
     /// The hosts, with what their store knows of votes.
     async fn rows_with_votes(&self) -> Vec<HostRow> {
-        let mut rows = self.rows();
-        let Some(active) = self.active() else { return rows };
+        let Some(active) = self.active() else {
+            return Vec::new();
+        };
+        let mut rows = active.host_rows().await;
         let asked = timeout(LONGEST_QUESTION, active.store.standings()).await;
         let members = asked.map(Result::unwrap_or_default).unwrap_or_default();
         for row in &mut rows {
@@ -169,6 +187,7 @@ impl Cluster {
 
     /// A host by its id, the beginning of that, its name, or as the one that was asked.
     fn row(&self, reference: &str) -> Result<HostRow, Refusal> {
+        self.active().ok_or_else(no_cluster)?.require_synced()?;
         let rows = self.rows();
         let is = |row: &&HostRow| {
             row.host.id == reference || row.host.name == reference || reference == "self" && row.is_own
@@ -192,13 +211,7 @@ impl Cluster {
         if row.is_own {
             return Err(Refusal::wrong("this is the host itself: berth leave"));
         }
-        if row.silent.is_none() && !by_force {
-            return Err(Refusal::wrong(format!(
-                "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
-                row.host.name
-            )));
-        }
-        self.forget(&row.host).await
+        self.forget(&row.host, by_force).await
     }
 }
 

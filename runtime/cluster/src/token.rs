@@ -56,10 +56,28 @@ impl Token {
             .next()
             .filter(|secret| !secret.is_empty())
             .ok_or_else(wrong)?;
+        let addresses: Vec<String> = lines.collect();
+        let has_port = |address: &String| {
+            address
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        };
+        if addresses.is_empty()
+            || !addresses
+                .iter()
+                .all(|address| address.is_empty() || has_port(address))
+        {
+            return Err(Refusal::wrong(
+                "the token is incomplete: copy the whole line that berth up prints",
+            ));
+        }
         Ok(Self {
             fingerprint: *fingerprint,
             secret,
-            addresses: lines.filter(|address| !address.is_empty()).collect(),
+            addresses: addresses
+                .into_iter()
+                .filter(|address| !address.is_empty())
+                .collect(),
         })
     }
 }
@@ -86,7 +104,15 @@ mod tests {
         ] {
             assert_eq!(Token::read(&copied), Ok(token.clone()), "{copied:?}");
         }
-        for wrong in ["", "berth-", "SWMTKN-1-x-y", &text[..30], "berth-AA"] {
+        for wrong in [
+            "",
+            "berth-",
+            "SWMTKN-1-x-y",
+            &text[..30],
+            &text[..54],
+            &text[..66],
+            "berth-AA",
+        ] {
             assert!(Token::read(wrong).is_err(), "{wrong:?}");
         }
     }

@@ -221,7 +221,7 @@ async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["volumes", "prune"]) => volumes::prune(&api, &params, minor).await,
         ("GET", ["volumes", name]) => volumes::inspect(&api, name),
         ("DELETE", ["volumes", name]) => volumes::remove(&api, name, &params).await,
-        (_, ["swarm" | "nodes" | "berth", ..]) => hosts::answer(&api, &segments, request).await,
+        (_, [first, ..]) if hosts::PREFIXES.contains(first) => hosts::answer(&api, &segments, request).await,
         (method, segments) => Err(unsupported(method, segments)),
     }
 }

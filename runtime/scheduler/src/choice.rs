@@ -309,10 +309,7 @@ impl Check<'_> {
 /// Swarm mode's spellings count, too.
 fn constraint_holds(rule: &Rule, account: &Account<'_>) -> bool {
     let (key, host) = (rule.key(), account.host);
-    if ["node", "node.id", "node.hostname"]
-        .iter()
-        .any(|name| key.eq_ignore_ascii_case(name))
-    {
+    if rule.is_about_host() {
         return rule.holds([host.id.as_str(), host.name.as_str()].into_iter());
     }
     let label = key

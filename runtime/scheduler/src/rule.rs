@@ -106,6 +106,22 @@ impl Rule {
     }
 
     /// It says where something must not be.
+    /// The name or id of the one host that this constraint admits.
+    #[must_use]
+    pub fn required_host(&self) -> Option<&str> {
+        match &self.pattern {
+            Pattern::Exact(host) if self.is_about_host() && !self.is_soft && !self.is_negated => Some(host),
+            Pattern::Exact(_) | Pattern::Regex(_) => None,
+        }
+    }
+
+    /// Whether the key stands for the host itself. Swarm mode's spellings count, too.
+    pub(crate) fn is_about_host(&self) -> bool {
+        ["node", "node.id", "node.hostname"]
+            .iter()
+            .any(|name| self.key.eq_ignore_ascii_case(name))
+    }
+
     pub(crate) fn is_negated(&self) -> bool {
         self.is_negated
     }

@@ -11,8 +11,12 @@ use crate::args::MachineScpArgs;
 
 const SERVICE: &str = include_str!("service.sh");
 
+/// A script's output follows this line; a login shell may print a greeting before it.
+const OUTPUT_BEGINS: &str = "berth-output\n";
+
 /// Runs a script as root, with sudo if need be, and asks nothing.
-const AS_ROOT: &str = r#"if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
+const AS_ROOT: &str =
+    r#"echo berth-output; if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
 
 /// A machine that does not answer is given up after ten seconds, also in the middle of a command.
 const SSH_OPTIONS: [&str; 4] = [
@@ -167,7 +171,11 @@ impl<'a> Shell<'a> {
 
     fn printed(&self, done: &Output) -> anyhow::Result<String> {
         if done.status.success() {
-            return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
+            let all = String::from_utf8_lossy(&done.stdout);
+            return Ok(all
+                .split_once(OUTPUT_BEGINS)
+                .map_or(&*all, |(_, output)| output)
+                .to_owned());
         }
         let said = String::from_utf8_lossy(&done.stderr);
         let lines = said

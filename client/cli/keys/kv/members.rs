@@ -226,7 +226,16 @@ async fn look(session: &Session) -> Outcome {
     let cluster = session.client().cluster_id(None).await.ok().flatten();
     let mut healthy = 0;
     for member in &members {
-        if examine(session, member, cluster.as_deref()).await? {
+        // The hosts of `berth up` all name 127.0.0.1, where only the local one answers.
+        let shares_urls = members
+            .iter()
+            .any(|other| other.id != member.id && other.client_urls == member.client_urls);
+        if shares_urls && !member.client_urls.is_empty() && !accepts_peers(member).await {
+            let (id, urls) = (&member.id, member.peer_urls.join(" "));
+            print_line(&format!(
+                "member {id} is unreachable: [{urls}] are all unreachable"
+            ))?;
+        } else if examine(session, member, cluster.as_deref()).await? {
             healthy += 1;
         }
     }
@@ -237,6 +246,18 @@ async fn look(session: &Session) -> Outcome {
     };
     print_line(&format!("cluster is {word}"))?;
     Ok(code)
+}
+
+/// Whether one of a member's peer URLs accepts a connection.
+async fn accepts_peers(member: &Member) -> bool {
+    const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+    for (_, address) in member.peer_urls.iter().filter_map(|url| url.split_once("://")) {
+        let connecting = tokio::net::TcpStream::connect(address.trim_end_matches('/'));
+        if matches!(tokio::time::timeout(CONNECT_TIMEOUT, connecting).await, Ok(Ok(_))) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Asks a member at one URL after the other until it answers.

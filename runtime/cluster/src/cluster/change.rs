@@ -8,10 +8,12 @@ use std::time::Duration;
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::JoinRequest;
 use berth_wire::etcd::Node;
+use http::Method;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::place::{first_address, place, with_port};
+use super::upkeep::request_members;
 use super::{Cluster, listen, random_word};
 use crate::agent::{now, write_host};
 use crate::authority::{create, new_key};
@@ -20,7 +22,7 @@ use crate::own_host::{AUTHORITY, AUTHORITY_KEY, FORMAT, IDENTITY, OwnHost};
 use crate::refusal::Refusal;
 use crate::roles::StoreRole;
 use crate::token::{MOST_ADDRESSES, Token};
-use crate::ways::fingerprint;
+use crate::ways::{Purpose, Ways, fingerprint};
 use berth_scheduler::keys::of as key;
 
 /// The port of members for each other.
@@ -85,7 +87,7 @@ impl Cluster {
         self.half.change(role).await?;
         self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
-        self.begin(own.clone(), listener).await?;
+        self.begin(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.is_seen(own).await;
         self.half.advertise(self.advertised()).await
@@ -233,6 +235,7 @@ impl Cluster {
         };
         let begun = self.enter(&own, listener, kept).await;
         if begun.is_err() {
+            self.withdraw(&own, &token.addresses).await;
             self.fall_back(StoreRole::Alone).await;
         }
         begun
@@ -244,10 +247,11 @@ impl Cluster {
         listener: TcpListener,
         kept: BTreeMap<String, Node>,
     ) -> Result<(), Refusal> {
+        check_members(&Ways::open(self.folder.clone())?, &own.entrances).await?;
         self.half.change(StoreRole::Nothing).await?;
         self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
-        self.begin(own.clone(), listener).await?;
+        self.begin(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.copy_keys(kept).await?;
         self.half.advertise(self.advertised()).await?;
@@ -262,6 +266,27 @@ impl Cluster {
             );
         }
         Ok(())
+    }
+
+    /// Takes back the admission of a host that could not join after all, through the hosts that have admitted it.
+    async fn withdraw(&self, own: &OwnHost, members: &[String]) {
+        self.stop_agents().await;
+        let Ok(ways) = Ways::open(self.folder.clone()) else {
+            return;
+        };
+        // Without its document the host is not let in any more, so that goes last. Its lease expires.
+        for kind in ["status", "hosts"] {
+            let target = format!("/v2/keys{}", key(kind, &own.id));
+            let deleted =
+                request_members(&ways, &own.key, members, (Method::DELETE, &target), String::new()).await;
+            if let (Err(error), "hosts") = (deleted, kind) {
+                tracing::warn!(
+                    reason = error.message,
+                    "the cluster still lists this host: berth hosts rm {}",
+                    own.name
+                );
+            }
+        }
     }
 
     /// The keys of this host's own store that are to be written to the cluster's. What engines register comes by itself.
@@ -323,6 +348,20 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// The host that has admitted this one may have been reached at another address than the one that it advertises.
+async fn check_members(ways: &Ways, members: &[String]) -> Result<(), Refusal> {
+    for member in members {
+        if ways.call(member, Purpose::Joining).await.is_ok() {
+            return Ok(());
+        }
+    }
+    Err(Refusal::unavailable(format!(
+        "the cluster's members advertise addresses that this host does not reach ({}). Open those, or form the cluster with \
+         berth up --advertise-addr ADDRESS",
+        members.join(", ")
+    )))
 }
 
 /// Asks to be taken in. Meanwhile both ports of this host answer whoever tries whether it is reached.

@@ -26,16 +26,28 @@ const MAX_WRITES: usize = 100;
 
 impl Cluster {
     /// Removes another host, which will not come back, or has to join anew.
-    pub(crate) async fn forget(&self, host: &HostDocument) -> Result<(), Refusal> {
+    pub(crate) async fn forget(&self, host: &HostDocument, force: bool) -> Result<(), Refusal> {
         let _changing = self.changing.lock().await;
         let active = self.active().ok_or_else(not_in_one)?;
         let failed = |error: SdkError| {
             let reason = error.chain();
             Refusal::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
         };
-        retry(|| Confirmed::read(&active.store)).await.map_err(failed)?;
-        // Its document may not say yet that it is a member.
-        self.remove_member(&active, &host.name).await?;
+        let state = retry(|| Confirmed::read(&active.store)).await.map_err(failed)?;
+        if !state.is_lost(&host.id) && !force {
+            return Err(Refusal::wrong(format!(
+                "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
+                host.name
+            )));
+        }
+        // Its document may not say yet that it is a member. Members are known by name, which older versions could give twice.
+        let is_name_shared = state
+            .hosts
+            .values()
+            .any(|other| other.name == host.name && other.id != host.id);
+        if host.is_member || !is_name_shared {
+            self.remove_member(&active, &host.name).await?;
+        }
         retry(|| delete_host(&active.store, &host.id, |_| false))
             .await
             .map_err(failed)?;
@@ -82,10 +94,18 @@ impl Cluster {
                 error.chain()
             ))
         };
+        if active.is_duplicate() {
+            return Ok(false);
+        }
         let state = retry(|| Confirmed::read(&active.store))
             .await
             .map_err(no_majority)?;
         let own = active.own();
+        if let Some(recorded) = state.hosts.get(&own.id)
+            && active.has_original_at(&recorded.address).await
+        {
+            return Ok(false);
+        }
         let is_last = state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_last {
             check_remaining_members(&state, &own.id)?;
@@ -115,7 +135,15 @@ impl Cluster {
                 "the host stays in its cluster, which another host has just joined: try again",
             )
         } else {
-            no_majority(error)
+            let kept = self.half.take_set_aside().into_iter();
+            let kept: String = kept
+                .map(|path| format!(" Its member's data is kept in {}.", path.display()))
+                .collect();
+            Refusal::unavailable(format!(
+                "the store has not confirmed that this host has left: {}.{kept} If berth hosts on another host still lists it, \
+                 repeat the command; otherwise: berth leave --force",
+                error.chain()
+            ))
         })
     }
 }

@@ -192,12 +192,9 @@ impl Cluster {
     }
 
     async fn start_relay(&self, active: &Active) -> Result<(), Refusal> {
-        let members = self.running().as_ref().map(|running| running.members.subscribe());
-        if let Some(members) = members {
-            let relay = Relay::start(&self.half.addresses(), Arc::clone(&active.ways), members).await?;
-            if let Some(running) = self.running().as_mut() {
-                running.relay = Some(relay);
-            }
+        let relay = Relay::start(&self.half.addresses(), &active.upstreams).await?;
+        if let Some(running) = self.running().as_mut() {
+            running.relay = Some(relay);
         }
         Ok(())
     }

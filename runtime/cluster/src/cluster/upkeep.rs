@@ -19,7 +19,7 @@ use crate::agent::write_host;
 use crate::exchange::{Answer, send};
 use crate::refusal::Refusal;
 use crate::roles::StoreRole;
-use crate::ways::Purpose;
+use crate::ways::{Purpose, Ways};
 
 /// How often everything is looked at without a change.
 const LOOK: Duration = Duration::from_secs(3);
@@ -48,6 +48,11 @@ pub(super) async fn run(cluster: Weak<Cluster>, active: Arc<Active>) {
         drop(timeout(LOOK, view.changed()).await);
         sleep(QUIET).await;
         let Some(cluster) = cluster.upgrade() else { return };
+        if is_duplicate(&active).await {
+            // That ends this task.
+            tokio::spawn(cluster.become_duplicate(active.own()));
+            return;
+        }
         for done in [
             cluster.follow_members(&active),
             cluster.follow_address(&active, &mut address).await,
@@ -63,6 +68,19 @@ pub(super) async fn run(cluster: Weak<Cluster>, active: Arc<Active>) {
     }
 }
 
+/// Asked before the host tells the others of another address: the recorded one may still lead to this host's original.
+async fn is_duplicate(active: &Active) -> bool {
+    let recorded = active
+        .view
+        .borrow()
+        .hosts
+        .get(&active.id)
+        .map(|host| host.address.clone());
+    active
+        .has_original_at(&recorded.unwrap_or_else(|| active.own().address))
+        .await
+}
+
 impl Cluster {
     /// Keeps the addresses of the members, also for the next start.
     fn follow_members(&self, active: &Active) -> Result<(), Refusal> {
@@ -71,13 +89,7 @@ impl Cluster {
         if !view.is_known || members.is_empty() {
             return Ok(());
         }
-        if let Some(running) = self.running().as_ref() {
-            running.members.send_if_modified(|known| {
-                let is_new = *known != members;
-                known.clone_from(&members);
-                is_new
-            });
-        }
+        active.upstreams.members.send_replace(members.clone());
         active.change_own(|own| own.entrances = members).map(drop)
     }
 
@@ -158,7 +170,8 @@ async fn move_to(active: &Active, document: &HostDocument) -> Result<(), Refusal
         "/v2/keys{}?prevExist=true",
         berth_scheduler::keys::of("hosts", &active.id)
     );
-    if tell_others(active, Method::PUT, &target, FORM, body)
+    let members = active.own().entrances;
+    if request_members(&active.ways, &active.key, &members, (Method::PUT, &target), body)
         .await
         .is_ok()
     {
@@ -168,23 +181,23 @@ async fn move_to(active: &Active, document: &HostDocument) -> Result<(), Refusal
     written.map_err(|error| Refusal::unavailable(error.chain()))
 }
 
-/// Sends a request to the store of another host.
-async fn tell_others(
-    active: &Active,
-    method: Method,
-    target: &str,
-    kind: &'static str,
+/// Sends a form to the store of other hosts, one after the other until it succeeds.
+pub(super) async fn request_members(
+    ways: &Ways,
+    hosts_key: &str,
+    members: &[String],
+    (method, target): (Method, &str),
     body: String,
 ) -> Result<Answer, Refusal> {
     let mut last = Refusal::unavailable("no other host has a member of the store");
-    for place in active.own().entrances {
+    for place in members {
         let sent = async {
-            let stream = active.ways.call(&place, Purpose::Store).await?;
+            let stream = ways.call(place, Purpose::Store).await?;
             let request = Request::builder()
                 .method(method.clone())
                 .uri(target)
-                .header(header::CONTENT_TYPE, kind)
-                .header(HOSTS_KEY, &active.key)
+                .header(header::CONTENT_TYPE, FORM)
+                .header(HOSTS_KEY, hosts_key)
                 .body(Full::new(Bytes::from(body.clone())))
                 .map_err(std::io::Error::other)?;
             send(stream, request, ANSWER).await

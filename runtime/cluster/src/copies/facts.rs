@@ -7,7 +7,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
 
-use super::documents::{networks_of, pick, ports_of, resources};
+use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
 use super::recipe::Changes;
 
 /// What `docker update` changes.
@@ -41,7 +41,7 @@ pub(super) fn facts(seen: &ContainerInspect, request: &Request, networks: &BTree
             ports: named.clone(),
             ..resources(&seen.host_config)
         },
-        bound: request.needs.bound.clone(),
+        bound: request.needs.bound.clone().or_else(|| mounted_data(seen)),
         ties: containers
             .chain(networks_of(seen).map(|(_, id)| Tie::Network(id.to_owned())))
             .collect(),
@@ -67,6 +67,20 @@ pub(super) fn facts(seen: &ContainerInspect, request: &Request, networks: &BTree
         warnings: Vec::new(),
         changes: json!(changes),
     }
+}
+
+/// Whether a report has everything that `docker update` has changed of a container.
+pub(crate) fn is_reported(seen: &ContainerInspect, facts: &Facts) -> bool {
+    facts.changes["host_config"] == pick(&json!(seen.host_config), &UPDATED)
+}
+
+/// A named volume or a path of the host that a container has mounted. It may have inherited it from one that is gone by now.
+fn mounted_data(seen: &ContainerInspect) -> Option<String> {
+    seen.mounts.iter().find_map(|mount| match mount.kind.as_str() {
+        "volume" if !is_anonymous(&mount.name) => Some(format!("volume {}", mount.name)),
+        "bind" => Some(format!("path {}", mount.source)),
+        _ => None,
+    })
 }
 
 /// What the container wants of each network, without what it was given there.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_scheduler::{Container, Image};
+use berth_wire::docker::ImageInspect;
 use http::Method;
 use serde_json::Value;
 
@@ -75,9 +76,20 @@ async fn copy(host: &Active, from: &str, id: &str) -> Result<Answer, Refusal> {
     copied.map_err(|error| Refusal::failed("copying it from another host", &error))
 }
 
-/// Gives an image the name that the client called it by, unless that means another image here.
+/// Gives an image the name that the client called it by. The image that was tagged last is what a name means in the cluster, so
+/// this is left out wherever it would change the meaning of a name.
 pub(super) async fn name(host: &Active, image: &Image) -> Result<(), Refusal> {
     if image.name.contains('@') || is_here(host, &image.name).await? {
+        return Ok(());
+    }
+    let here: Option<ImageInspect> = host.look_up(&image_path(&image.id, "json")).await?;
+    let mut names = here.map(|here| here.repo_tags).unwrap_or_default();
+    names.push(familiar(&image.name));
+    let is_contested = host.view.borrow().status.values().any(|status| {
+        let mut others = status.inventory.images.iter().filter(|(id, _)| **id != image.id);
+        others.any(|(_, known)| known.iter().any(|name| names.contains(name)))
+    });
+    if is_contested {
         return Ok(());
     }
     let target = format!("{}?repo={}", image_path(&image.id, "tag"), encode(&image.name));
@@ -92,6 +104,15 @@ pub(super) async fn name(host: &Active, image: &Image) -> Result<(), Refusal> {
         .await,
     );
     Ok(())
+}
+
+/// A name as engines list it: with a tag, and without Docker Hub's prefixes.
+fn familiar(name: &str) -> String {
+    let name = name
+        .trim_start_matches("docker.io/")
+        .trim_start_matches("library/");
+    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    format!("{name}{}", if has_tag { "" } else { ":latest" })
 }
 
 /// Lets one task fetch an image at a time: the others find it there afterwards.

@@ -6,24 +6,25 @@ use std::time::Duration;
 
 use berth_scheduler::{Request, Tie, submit, withdraw};
 use berth_wire::docker::CreateRequest;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::head::Head;
 use super::request::understand;
-use super::{Door, LONGEST_ANSWER, Plan};
+use super::{Door, Plan};
 use crate::cluster::random_word;
 use crate::copies::steps::remove_if_unused;
-use crate::exchange::encode;
 use crate::refusal::Refusal;
-use crate::schedule::Fate;
+use crate::schedule::{Fate, is_conflict};
 use crate::state::View;
 
 /// The longest request: the store takes 1.5 MB, of which quoting it needs a part.
 const LONGEST: usize = 700 << 10;
 /// Longest wait for the store.
 const WRITING: Duration = Duration::from_secs(5);
+/// Pause after a failed write.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait until a host has begun with the container: the scheduler may have died, and then the host that it chose.
 const PLACING: Duration = Duration::from_secs(30);
 /// Longest wait until the host has made it: it may have to fetch a large image.
@@ -48,13 +49,14 @@ impl Door {
             return refused();
         };
         self.check_name(&request.name, None).await?;
-        self.pin(&mut request, &read).await?;
+        let mut warnings = self.pin(&mut request, &read).await?;
         request.asked.clone_from(&self.host.id);
         request.image = image;
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
         let id = random_word()? + &random_word()?;
         self.submit(&id, &request).await?;
-        let (host, warnings) = self.until_made(&id).await?;
+        let (host, more) = self.until_made(&id).await?;
+        warnings.extend(more);
         if host != self.host.id {
             self.remove_placeholders(&request).await;
         }
@@ -72,12 +74,17 @@ impl Door {
             );
             return Err(Refusal::wrong(message));
         }
-        let written = timeout(WRITING, self.host.store.transaction(&submit(id, request))).await;
-        let why = match written {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => error.chain(),
-            Err(_) => "no answer in time".to_owned(),
-        };
+        let (transaction, deadline) = (submit(id, request), Instant::now() + WRITING);
+        let mut why = "no answer in time".to_owned();
+        // The first attempt may have gone to a leader that has died. The id makes it safe to repeat.
+        while let Ok(written) = timeout_at(deadline, self.host.writer.transaction(&transaction)).await {
+            match written {
+                Ok(_) => return Ok(()),
+                Err(error) if is_conflict(&error) => return Ok(()),
+                Err(error) => why = error.chain(),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
         // The store may still take it, when nobody waits for the container any more.
         let (host, id) = (Arc::clone(&self.host), id.to_owned());
         tokio::spawn(async move {
@@ -165,28 +172,11 @@ impl Door {
 
     /// Networks and volumes that were only names here have gone to the container's host.
     async fn remove_placeholders(&self, request: &Request) {
-        for pin in request.pins.iter().filter(|pin| pin.is_soft) {
+        for pin in &request.pins {
             match &pin.tie {
-                Tie::Network(id) => remove_if_unused(&self.host, id).await,
-                Tie::Volume(name) if request.volumes.contains_key(name) => {
-                    let path = format!("/volumes/{}", encode(name));
-                    if let Ok(Some(volume)) = self.host.look_up::<Value>(&path).await
-                        && self.is_only_a_name(name, &volume).await == Ok(true)
-                    {
-                        // The engine keeps one that a container has taken meanwhile.
-                        drop(
-                            self.host
-                                .call(
-                                    &self.host.id,
-                                    (Method::DELETE, &path),
-                                    &Value::Null,
-                                    LONGEST_ANSWER,
-                                )
-                                .await,
-                        );
-                    }
-                }
-                Tie::Volume(_) | Tie::Container(_) | Tie::Host => {}
+                Tie::Network(id) if pin.is_soft => remove_if_unused(&self.host, id).await,
+                Tie::Volume(name) => self.remove_placeholder(name).await,
+                Tie::Network(_) | Tie::Container(_) | Tie::Host => {}
             }
         }
     }

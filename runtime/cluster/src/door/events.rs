@@ -1,8 +1,11 @@
 //! The events of all hosts as one stream.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
+use berth_wire::cluster::HostDocument;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt as _, Empty};
@@ -13,6 +16,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::head::{API_VERSION, Head};
 use super::{Door, refuse};
@@ -20,6 +24,8 @@ use crate::refusal::Refusal;
 
 /// Events on their way to a client that reads slowly; then the hosts wait.
 const WAITING: usize = 64;
+/// Pause before the stream of a host is opened again.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest event.
 const LONGEST: usize = 1 << 20;
 
@@ -27,7 +33,8 @@ impl Door {
     /// Ends when all hosts have said everything, which they do if the client named an end.
     pub(super) async fn events(self: &Arc<Self>, head: &Head, mut client: UnixStream) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(WAITING);
-        let mut hosts = JoinSet::new();
+        // Dropping it ends the streams.
+        let mut streams = JoinSet::new();
         // What the engine of this host refuses, it says itself.
         let begin = head.parameter("since").unwrap_or_else(|| "1".to_owned());
         let check = head.with_parameter("until", &begin);
@@ -43,19 +50,7 @@ impl Door {
             Ok(_) => {}
             Err(refusal) => return refuse(&mut client, &refusal).await,
         }
-        for host in self.hosts() {
-            let (door, target, sender) = (Arc::clone(self), head.target.clone(), sender.clone());
-            hosts.spawn(async move {
-                if let Err(refusal) = door.listen(&host.id, &host.name, &target, sender).await {
-                    tracing::debug!(
-                        host = host.name,
-                        reason = refusal.message,
-                        "the events of a host are missing"
-                    );
-                }
-            });
-        }
-        drop(sender);
+        streams.spawn(Arc::clone(self).follow_hosts(head.clone(), sender));
         let begin = format!(
             "HTTP/1.1 200 OK\r\nApi-Version: {API_VERSION}\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\
              Connection: close\r\n\r\n"
@@ -77,15 +72,75 @@ impl Door {
         }
     }
 
+    /// Follows every host, and those that join later unless the client named an end.
+    async fn follow_hosts(self: Arc<Self>, head: Head, events: mpsc::Sender<String>) {
+        let (mut views, mut streams) = (self.host.view.clone(), JoinSet::new());
+        let mut followed = BTreeSet::new();
+        let start = Since::now();
+        loop {
+            let is_first = followed.is_empty();
+            for host in self
+                .hosts()
+                .into_iter()
+                .filter(|host| followed.insert(host.id.clone()))
+            {
+                // A host that is noticed late has had events meanwhile.
+                let target = if is_first {
+                    head.target.clone()
+                } else {
+                    start.target(&head)
+                };
+                let door = Arc::clone(&self);
+                streams.spawn(door.follow_host(host, head.clone(), (target, start), events.clone()));
+            }
+            if has_end(&head) || views.changed().await.is_err() {
+                break;
+            }
+        }
+        drop(events);
+        streams.join_all().await;
+    }
+
+    /// Follows one host through its restarts, until it leaves the cluster.
+    async fn follow_host(
+        self: Arc<Self>,
+        host: Arc<HostDocument>,
+        head: Head,
+        (mut target, mut since): (String, Since),
+        events: mpsc::Sender<String>,
+    ) {
+        loop {
+            let lease = self.host.view.borrow().leases.get(&host.id).cloned();
+            // The connection to a host that has lost power stays silent. Its next process has another lease.
+            let restarted = self.host.until(Duration::MAX, |view| {
+                view.leases
+                    .get(&host.id)
+                    .filter(|now| Some(*now) != lease.as_ref())
+                    .map(drop)
+            });
+            tokio::select! {
+                result = self.listen(&host, &target, &events, &mut since) => if let Err(error) = result {
+                    tracing::debug!(host = host.name, reason = error.message, "the events of a host are missing");
+                },
+                _ = restarted, if !has_end(&head) => {}
+            }
+            if has_end(&head) || !self.hosts().iter().any(|known| known.id == host.id) {
+                return;
+            }
+            target = since.target(&head);
+            sleep(RECONNECT_INTERVAL).await;
+        }
+    }
+
     async fn listen(
         &self,
-        id: &str,
-        name: &str,
+        host: &HostDocument,
         target: &str,
-        events: mpsc::Sender<String>,
+        events: &mpsc::Sender<String>,
+        since: &mut Since,
     ) -> Result<(), Refusal> {
         let failed = |error: hyper::Error| Refusal::failed("hearing of events", &error);
-        let engine = self.host.connect(id).await?;
+        let engine = self.host.connect(&host.id).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(engine)).await.map_err(failed)?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { drop(connection.await) });
@@ -101,10 +156,13 @@ impl Door {
             buffer.extend_from_slice(&data);
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
-                let Some(event) = named(&line, name) else { continue };
+                let Some((event, time)) = named(&line, &host.name) else {
+                    continue;
+                };
                 if events.send(event).await.is_err() {
                     return Ok(());
                 }
+                *since = Since(u128::from(time) + 1);
             }
             if buffer.len() > LONGEST {
                 return Err(Refusal::unavailable("an event has no end"));
@@ -114,13 +172,32 @@ impl Door {
     }
 }
 
-/// An event with the name of its host, as classic Swarm had it.
-fn named(line: &[u8], host: &str) -> Option<String> {
+fn has_end(head: &Head) -> bool {
+    head.parameter("until").is_some_and(|until| !until.is_empty())
+}
+
+/// Where a host's stream resumes, in nanoseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+struct Since(u128);
+
+impl Since {
+    fn now() -> Self {
+        Self(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos())
+    }
+
+    fn target(self, head: &Head) -> String {
+        let (seconds, nanos) = (self.0 / 1_000_000_000, self.0 % 1_000_000_000);
+        head.with_parameter("since", &format!("{seconds}.{nanos:09}"))
+    }
+}
+
+/// An event with the name of its host, as classic Swarm had it, and its time in nanoseconds.
+fn named(line: &[u8], host: &str) -> Option<(String, u64)> {
     let mut event: Value = serde_json::from_slice(line).ok()?;
     if let Some(attributes) = event["Actor"]["Attributes"].as_object_mut() {
         attributes.insert("node.name".to_owned(), json!(host));
     }
-    Some(format!("{event}\n"))
+    Some((format!("{event}\n"), event["timeNano"].as_u64().unwrap_or(0)))
 }
 
 #[cfg(test)]
@@ -130,7 +207,7 @@ mod tests {
     #[test]
     fn an_event_names_its_host() {
         let line = br#"{"Action":"start","Actor":{"Attributes":{"name":"web"}}}"#;
-        let event = named(line, "b").expect("an event");
+        let (event, _) = named(line, "b").expect("an event");
         assert_eq!(
             event,
             "{\"Action\":\"start\",\"Actor\":{\"Attributes\":{\"name\":\"web\",\"node.name\":\"b\"}}}\n"

@@ -45,8 +45,11 @@ impl Door {
             document["Id"].as_str().map(str::to_owned)
         };
         let own = self.host.ask(&self.host.id, &target, LONGEST_ANSWER).await?;
-        let view = Arc::clone(&self.host.view.borrow());
         let here = id_of(&own);
+        if here.is_none() {
+            self.host.until_synced().await;
+        }
+        let view = Arc::clone(&self.host.view.borrow());
         if let Some(id) = here
             .as_ref()
             .filter(|id| !self.host.records.is_superseded(&view, id))
@@ -76,6 +79,8 @@ impl Door {
                 return Ok((host.id.clone(), id));
             }
         }
+        // Without the list of hosts, none of the others was asked.
+        self.host.require_synced()?;
         // In the engine's own words, which clients look for.
         Err(own.success().err().unwrap_or_else(|| Refusal {
             status: 404,
@@ -161,9 +166,9 @@ impl Door {
         Ok(host)
     }
 
-    /// The host that has a network or a volume of this name: this one, if it does.
-    pub(super) async fn find_named(self: &Arc<Self>, kind: &str, name: &str) -> String {
-        let target = format!("/{kind}/{}", encode(name));
+    /// The host that has a network of this name: this one, if it does.
+    pub(super) async fn find_network(self: &Arc<Self>, name: &str) -> String {
+        let target = format!("/networks/{}", encode(name));
         let own = self.host.ask(&self.host.id, &target, LONGEST_ANSWER).await;
         if own.is_ok_and(|own| own.status.is_success()) {
             return self.host.id.clone();

@@ -19,7 +19,7 @@ const MOST_HEADERS: usize = 100;
 const LONGEST_BODY: usize = 4 << 20;
 
 /// A request of which the head was read.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Head {
     pub(super) method: String,
     /// Path and query.

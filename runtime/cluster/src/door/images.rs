@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
-use http::{Method, StatusCode};
+use berth_wire::docker::ImageInspect;
+use http::Method;
 use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::head::Head;
 use super::{Door, LONGEST_ANSWER, Plan};
@@ -49,13 +52,58 @@ impl Door {
         }
     }
 
-    /// The host that has an image: this one, if it does or if none has it.
-    pub(super) async fn find_image(self: &Arc<Self>, image: &str) -> String {
-        let (own, target) = (&self.host.id, image_path(image, "json"));
-        let answer = self.host.ask(own, &target, LONGEST_ANSWER).await;
-        if answer.is_ok_and(|answer| answer.status != StatusCode::NOT_FOUND) {
-            return own.clone();
+    /// The image that a name means, and a host that has it: of the images with that name on the hosts that answer, the one that
+    /// was tagged last.
+    pub(super) async fn current_image(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<(String, ImageInspect)>, Refusal> {
+        let target = image_path(name, "json");
+        let read = |(host, image)| Some((host, serde_json::from_value::<ImageInspect>(image).ok()?));
+        let holders = self.holders(&target, |_| false).await?;
+        let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
+        if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.host.id) {
+            // Only hosts that have reported another image under one of its names are asked.
+            let view = Arc::clone(&self.host.view.borrow());
+            let disagrees = |host: &str| {
+                let mut reported = view
+                    .status
+                    .get(host)
+                    .into_iter()
+                    .flat_map(|status| &status.inventory.images);
+                host != self.host.id
+                    && !view.is_lost(host)
+                    && reported.any(|(id, names)| {
+                        *id != own.id && names.iter().any(|name| own.repo_tags.contains(name))
+                    })
+            };
+            let responses = self.ask_some(&target, disagrees, LONGEST_ANSWER).await;
+            images.extend(responses.into_iter().filter_map(|(host, response)| {
+                Some((
+                    host.id.clone(),
+                    response.and_then(Answer::success).ok()?.document().ok()?,
+                ))
+            }));
         }
-        self.other_with(&target).await.unwrap_or_else(|| own.clone())
+        // A name may stand for one image for each architecture. That of the first host counts: this one, if it has the name.
+        let architecture = images.first().map(|(_, image)| image.architecture.clone());
+        images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
+        let tagged =
+            |image: &ImageInspect| OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok();
+        let latest = images
+            .iter()
+            .max_by_key(|(_, image)| tagged(image))
+            .map(|(_, image)| image.id.clone());
+        Ok(images
+            .into_iter()
+            .find(|(_, image)| Some(&image.id) == latest.as_ref()))
+    }
+
+    /// The host that has an image; this one if none has it.
+    pub(super) async fn find_image(self: &Arc<Self>, image: &str) -> String {
+        match self.current_image(image).await {
+            Ok(Some((host, _))) => host,
+            Ok(None) | Err(_) => self.host.id.clone(),
+        }
     }
 }

@@ -32,6 +32,27 @@ fn filters(head: &Head) -> BTreeMap<String, Vec<String>> {
         .collect()
 }
 
+/// Whether a request has the filter `node`.
+pub(super) fn names_node(head: &Head) -> bool {
+    filters(head).contains_key("node")
+}
+
+/// Rows for the placed containers that no engine has, because `host` has taken them over and not created them. They hold their names.
+fn uncreated(view: &View, host: &str) -> Vec<Value> {
+    let rows = view.containers.iter().filter_map(|(id, one)| {
+        let report = one.report.as_ref().filter(|report| !report.is_made && report.facts.is_some())?;
+        let request = one.request.as_ref().filter(|_| report.place.host == host)?;
+        let waits = one.plan.as_ref().map_or("", |plan| &plan.waits);
+        let status = if waits.is_empty() { "Moving".to_owned() } else { format!("Moving ({waits})") };
+        Some(json!({
+            "Id": id, "Names": [format!("/{}", one.name())], "Image": request.image.name, "ImageID": request.image.id,
+            "Command": "", "Created": 0, "Ports": [], "Labels": request.create["Labels"], "State": "created", "Status": status,
+            "HostConfig": {}, "NetworkSettings": { "Networks": {} }, "Mounts": [],
+        }))
+    });
+    rows.collect()
+}
+
 /// The refusal of the host that was asked, if it refuses or does not answer: what it does not understand, no other one does.
 fn refused(answers: &Answers) -> Option<Plan> {
     match answers.first() {
@@ -85,6 +106,13 @@ impl Door {
                 Err(_) => self.last_known(host, head.flag("all"), &filters),
             };
             rows.retain(|row| !is_replaced(&view, &host.id, row["Id"].as_str().unwrap_or_default()));
+            for row in uncreated(&view, &host.id) {
+                if merge::fits(&row, head.flag("all"), &filters)
+                    && rows.iter().all(|known| known["Id"] != row["Id"])
+                {
+                    rows.push(row);
+                }
+            }
             Rows { host, rows }
         });
         let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
@@ -127,6 +155,9 @@ impl Door {
         let mut document: Value = answer.document().unwrap_or_default();
         let view = Arc::clone(&self.host.view.borrow());
         if let Some(host) = view.hosts.get(&id).filter(|_| answer.status.is_success()) {
+            if id != self.host.id {
+                merge::lead_bindings(&mut document, &host.address);
+            }
             document["Node"] = json!({
                 "ID": host.id, "IP": host.address, "Addr": crate::state::place(&host.address, host.port),
                 "Name": host.name, "Cpus": host.cpus, "Memory": host.memory, "Labels": view.labels(host),

@@ -78,12 +78,26 @@ fn name_host(row: &mut Value, host: &str) {
 
 /// A port of every address of a host is reached at the address of that host from elsewhere.
 fn lead_ports(row: &mut Value, address: &str) {
-    let Some(ports) = row.get_mut("Ports").and_then(Value::as_array_mut) else {
+    replace_wildcards(row.get_mut("Ports"), "IP", address);
+}
+
+/// The same for the document of `inspect`, which `docker port` reads.
+pub(super) fn lead_bindings(document: &mut Value, address: &str) {
+    let ports = document
+        .pointer_mut("/NetworkSettings/Ports")
+        .and_then(Value::as_object_mut);
+    for bindings in ports.into_iter().flat_map(|ports| ports.values_mut()) {
+        replace_wildcards(Some(bindings), "HostIp", address);
+    }
+}
+
+fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
+    let Some(ports) = ports.and_then(Value::as_array_mut) else {
         return;
     };
     for port in ports.iter_mut() {
-        if matches!(port["IP"].as_str(), Some("0.0.0.0" | "::")) {
-            port["IP"] = json!(address);
+        if matches!(port[field].as_str(), Some("0.0.0.0" | "::")) {
+            port[field] = json!(address);
         }
     }
     // What was there for both families is there twice now.

@@ -107,10 +107,8 @@ impl Door {
                 .call(&host, (Method::POST, &target), &Value::Null, OWN_ANSWER)
                 .await?
                 .success()?;
-            let is_heard = |view: &View| view.containers.get(&id).is_none_or(|one| one.name() == name);
-            self.host
-                .until(HEARING, |view| is_heard(view).then_some(()))
-                .await;
+            self.until_recorded((&host, &id), "renamed", |one| one.name() == name)
+                .await?;
             Ok(Plan::Answer(answer.status, Value::Null))
         };
         let renamed = renamed.await;

@@ -46,7 +46,7 @@ impl Door {
             && let Some(here) = self.host.look_up::<Value>(&path).await?
         {
             let network_id = here["Id"].as_str().unwrap_or_default();
-            if !self.is_unused("network", network_id).await? {
+            if !self.is_unused(&self.host.id, "network", network_id).await? {
                 return Err(Refusal::wrong(format!(
                     "network {network} has containers on {}, and {reference} is on {}: a bridge network is on one host",
                     self.host.name(),

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use berth_scheduler::{Image, Pin, Request, Tie};
 use berth_wire::cluster::Inventory;
-use berth_wire::docker::{CreateRequest, ImageInspect};
+use berth_wire::docker::CreateRequest;
 use serde_json::{Value, json};
 
 use super::request::{address_of_host, path_of_host, volumes};
 use super::{Door, LONGEST_ANSWER};
-use crate::copies::documents::{is_made_network, network_body, pick, shared_with};
-use crate::exchange::{encode, image_path};
+use crate::copies::documents::{is_made_network, network_body, shared_with};
+use crate::exchange::encode;
 use crate::refusal::Refusal;
 
 /// The hosts that have something, with what they say of it; null for a host that does not answer.
-type Holders = Vec<(String, Value)>;
+pub(super) type Holders = Vec<(String, Value)>;
 
 impl Door {
     /// This host if it has something, and else all others that have.
-    async fn holders(
+    pub(super) async fn holders(
         self: &Arc<Self>,
         target: &str,
         has: impl Fn(&Inventory) -> bool,
@@ -29,6 +29,16 @@ impl Door {
         if answer.status.is_success() {
             return Ok(vec![(own.clone(), answer.document().unwrap_or_default())]);
         }
+        Ok(self.other_holders(target, has).await)
+    }
+
+    /// The other hosts that have something; those that answer come first.
+    pub(super) async fn other_holders(
+        self: &Arc<Self>,
+        target: &str,
+        has: impl Fn(&Inventory) -> bool,
+    ) -> Holders {
+        let own = &self.host.id;
         let view = Arc::clone(&self.host.view.borrow());
         let answers = self
             .ask_some(target, |host| host != own && !view.is_lost(host), LONGEST_ANSWER)
@@ -46,19 +56,12 @@ impl Door {
                 _ => {}
             }
         }
-        Ok(holders)
+        holders
     }
 
     /// The image of this name, and a host that has it; none if no host that answers has.
     pub(super) async fn pin_image(self: &Arc<Self>, name: &str) -> Result<Option<(Image, String)>, Refusal> {
-        let holders = self.holders(&image_path(name, "json"), |_| false).await?;
-        let read = |(host, image)| Some((host, serde_json::from_value::<ImageInspect>(image).ok()?));
-        // Where hosts mean different images by the name, the newest counts.
-        let newest = holders
-            .into_iter()
-            .filter_map(read)
-            .max_by(|(_, one), (_, other)| one.created.cmp(&other.created));
-        Ok(newest.map(|(host, image)| {
+        Ok(self.current_image(name).await?.map(|(host, image)| {
             let is_id = image
                 .id
                 .trim_start_matches("sha256:")
@@ -73,12 +76,13 @@ impl Door {
         }))
     }
 
-    /// Notes in a request where its containers, networks, volumes and paths are.
+    /// Notes in a request where its containers, networks, volumes and paths are. Returns warnings for the client.
     pub(super) async fn pin(
         self: &Arc<Self>,
         request: &mut Request,
         read: &CreateRequest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<String>, Refusal> {
+        let mut warnings = Vec::new();
         let config = &read.host_config;
         for name in shared_with(config) {
             // A link may be to a service; the engine refuses what is neither.
@@ -101,7 +105,7 @@ impl Door {
             self.pin_network(request, name).await?;
         }
         for name in volumes(config) {
-            self.pin_volume(request, name).await?;
+            warnings.extend(self.pin_volume(request, name).await?);
             request
                 .needs
                 .bound
@@ -129,7 +133,7 @@ impl Door {
             let words = format!("{words} of the host that was asked");
             add(request, Tie::Host, words, vec![self.host.id.clone()], is_chosen);
         }
-        Ok(())
+        Ok(warnings)
     }
 
     async fn pin_network(self: &Arc<Self>, request: &mut Request, name: &str) -> Result<(), Refusal> {
@@ -162,7 +166,7 @@ impl Door {
         if !is_made_network(network["Name"].as_str().unwrap_or(name)) {
             return Ok(());
         }
-        let is_soft = host == self.host.id && self.is_unused("network", &id).await?;
+        let is_soft = host == self.host.id && self.is_unused(&host, "network", &id).await?;
         if !network.is_null() {
             request.networks.insert(id.clone(), network_body(&network));
         }
@@ -176,57 +180,16 @@ impl Door {
         Ok(())
     }
 
-    async fn pin_volume(self: &Arc<Self>, request: &mut Request, name: &str) -> Result<(), Refusal> {
-        let holders = self
-            .holders(&format!("/volumes/{}", encode(name)), |one| {
-                one.volumes.contains(name)
-            })
-            .await?;
-        let mut is_soft = holders.is_empty();
-        if let Some((_, volume)) = holders.iter().find(|(host, _)| *host == self.host.id) {
-            is_soft = self.is_only_a_name(name, volume).await?;
-            if is_soft {
-                request
-                    .volumes
-                    .insert(name.to_owned(), pick(volume, &["Name", "Driver", "Labels"]));
-            }
-        }
-        let hosts = holders.into_iter().map(|(host, _)| host).collect();
-        add(
-            request,
-            Tie::Volume(name.to_owned()),
-            format!("volume {name}"),
-            hosts,
-            is_soft,
-        );
-        Ok(())
-    }
-
-    /// Whether a volume of this host has no data, no options and no container.
-    pub(super) async fn is_only_a_name(&self, name: &str, volume: &Value) -> Result<bool, Refusal> {
-        let is_plain = volume["Options"]
-            .as_object()
-            .is_none_or(serde_json::Map::is_empty);
-        let entries = tokio::fs::read_dir(volume["Mountpoint"].as_str().unwrap_or_default()).await;
-        let is_empty = match entries {
-            Ok(mut entries) => matches!(entries.next_entry().await, Ok(None)),
-            Err(_) => false,
-        };
-        Ok(is_plain && is_empty && self.is_unused("volume", name).await?)
-    }
-
-    /// Whether no container of this host names a network or a volume.
-    pub(super) async fn is_unused(&self, kind: &str, name: &str) -> Result<bool, Refusal> {
+    /// Whether no container of a host names a network or a volume.
+    pub(super) async fn is_unused(&self, host: &str, kind: &str, name: &str) -> Result<bool, Refusal> {
         let filters = encode(&json!({ kind: [name] }).to_string());
-        let users: Option<Vec<Value>> = self
-            .host
-            .look_up(&format!("/containers/json?all=1&filters={filters}"))
-            .await?;
-        Ok(users.is_some_and(|users| users.is_empty()))
+        let target = format!("/containers/json?all=1&filters={filters}");
+        let users = self.host.ask(host, &target, LONGEST_ANSWER).await?.success()?;
+        Ok(users.document::<Vec<Value>>().is_ok_and(|users| users.is_empty()))
     }
 }
 
-fn add(request: &mut Request, tie: Tie, words: String, hosts: Vec<String>, is_soft: bool) {
+pub(super) fn add(request: &mut Request, tie: Tie, words: String, hosts: Vec<String>, is_soft: bool) {
     if matches!(tie, Tie::Network(_) | Tie::Container(_)) && !request.needs.ties.insert(tie.clone()) {
         return;
     }

@@ -12,6 +12,11 @@ use crate::error::Failure;
 const NEEDS_BOTH: &str = "a host of a cluster has store and engine in one process, on the same data. With the package: \
     systemctl disable --now berth-store berth-engine && systemctl enable --now berth";
 
+/// The first segments of the paths that the cluster answers.
+pub(super) const PREFIXES: [&str; 7] = [
+    "swarm", "nodes", "services", "tasks", "secrets", "configs", "berth",
+];
+
 /// The longest request.
 const LONGEST: usize = 1 << 20;
 

@@ -54,6 +54,7 @@ impl<'a, 't> Round<'a, 't> {
 
     pub(super) fn decide(mut self) -> Vec<Transaction> {
         self.see_to_evictions();
+        self.unregister_lost_hosts();
         for group in groups(self.state.containers.iter()) {
             self.see_to_group(&group);
         }
@@ -122,6 +123,16 @@ impl<'a, 't> Round<'a, 't> {
             self.send(writes.delete(String::clone(lease)).delete(note));
         }
         false
+    }
+
+    /// Lookups must not name a lost host, also where none of its containers moves.
+    fn unregister_lost_hosts(&mut self) {
+        let state = self.state;
+        for host in state.registrations.keys().filter(|host| state.is_lost(host)) {
+            if !self.losses.fresh.contains(host) && !self.losses.en_masse.contains(host) {
+                self.unregister(host);
+            }
+        }
     }
 
     /// A lost host carries no eviction out, and one that has left the cluster never will.

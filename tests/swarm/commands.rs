@@ -1,0 +1,74 @@
+//! A command at the cluster socket succeeds only if no move can undo it.
+
+use berth_harness::until;
+
+use crate::{PATIENCE, cluster, door, expect_why, running_on, shell, sleeper};
+
+const ON_HOST2: &str = "--restart unless-stopped -e constraint:node==~host2";
+
+#[test]
+fn a_command_that_the_store_has_not_recorded_fails() {
+    let hosts = cluster(3);
+    let docker = door(&hosts, 0);
+    for name in ["removed", "stopped", "updated", "renamed"] {
+        sleeper(&docker, name, ON_HOST2).ok();
+    }
+    expect_why(&hosts, 0, "renamed", "keeps its image ready");
+    // The engine of host2 is still reached, and its reports reach no majority.
+    let cut = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
+    shell(&hosts, 2, cut);
+    std::thread::scope(|scope| {
+        for (line, done) in [
+            ("stop stopped", "stopped"),
+            ("update --restart no updated", "updated"),
+            ("rename renamed other", "renamed"),
+        ] {
+            let docker = &docker;
+            scope.spawn(move || docker.run(&line.split(' ').collect::<Vec<_>>()).refused(done));
+        }
+        // The host that is asked records a removal itself.
+        docker.ok(&["rm", "-f", "removed"]);
+    });
+    until("the others to fail over", PATIENCE, || {
+        let running = [running_on(&hosts, 0), running_on(&hosts, 1)].concat();
+        assert!(!running.contains(&"removed".to_owned()));
+        (running.len() == 3).then_some(())
+    });
+    assert!(!hosts.berth(0, &["why", "removed"]).stdout.contains("is placed"));
+}
+
+#[test]
+fn a_container_that_is_removed_during_a_drain_stays_removed() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    // It ignores SIGTERM, so its old host takes long to stop it.
+    let run =
+        "run -d --name web --restart always --stop-timeout 600 -e constraint:node==~host1 app sleep 10000";
+    docker.ok(&run.split(' ').collect::<Vec<_>>());
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    expect_why(&hosts, 0, "web", "which was drained");
+    docker.run(&["rm", "web"]).refused("rm -f");
+    docker.ok(&["rm", "-f", "web"]);
+    sleeper(&docker, "web", "-l successor").ok();
+    let all = docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.Labels}}"]);
+    assert!(all.lines().count() == 1 && all.contains("successor"), "{all}");
+    assert!(running_on(&hosts, 1).is_empty());
+}
+
+#[test]
+fn a_container_that_no_host_can_create_is_listed_and_removed() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 1);
+    docker.ok(&["network", "create", "back"]);
+    sleeper(
+        &docker,
+        "web",
+        "--restart always --network back -e constraint:node==~host1",
+    )
+    .ok();
+    hosts.docker(0)[0].ok(&["network", "create", "back"]);
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    crate::expect_listed(&docker, &["-a"], &["web", "tries again"]);
+    docker.ok(&["rm", "-f", "web"]);
+    sleeper(&docker, "web", "").ok();
+}

@@ -1,0 +1,61 @@
+//! A machine that was made from the disk of a member.
+
+use berth_harness::{Hosts, need_root, until};
+
+use crate::{PATIENCE, berth, expect_key, expect_voters, keys, listed, put, shell};
+
+/// `is_cut_off`: the copy starts before its network works.
+fn the_original_stays_the_host(is_cut_off: bool) {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 4);
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    let join = ["join", "--drop-keys", line.trim_start_matches("berth join ")];
+    for at in 1..3 {
+        hosts.berth(at, &join).ok();
+    }
+    expect_voters(&hosts, 3);
+    assert!(hosts.process(3).stop().success());
+    assert!(hosts.process(2).stop().success());
+    let (from, to) = (hosts.path(2, "data"), hosts.path(3, "data"));
+    let (from, to) = (from.display(), to.display());
+    shell(
+        &hosts,
+        3,
+        &format!("rm -r {to}/store; cp -a {from}/cluster {from}/store* {to}"),
+    );
+    hosts.begin(2, "host2");
+    if is_cut_off {
+        shell(&hosts, 3, "ip link set eth0 down");
+    }
+    hosts.begin(3, "host2");
+    shell(&hosts, 3, "ip link set eth0 up");
+    until("both machines to log it", PATIENCE, || {
+        [2, 3]
+            .iter()
+            .all(|at| hosts.log(*at).contains("copied disk"))
+            .then_some(())
+    });
+    hosts.berth(3, &["leave"]).ok();
+    put(&hosts, 3, "own", "store");
+    until("the original at its address", PATIENCE, || {
+        let row = listed(&hosts, 0).remove(2);
+        let members = keys(&hosts, 0, "GET", "/v2/members", "")?.to_string();
+        let is_right =
+            row["host"]["address"] == "192.0.2.3" && row["silent"].is_null() && row["has_vote"] == true;
+        (is_right && members.contains("192.0.2.3:2380")).then_some(())
+    });
+    hosts.berth(3, &join).ok();
+    put(&hosts, 2, "shared", "x");
+    expect_key(&hosts, 3, "shared", "x");
+    assert_eq!(listed(&hosts, 3).len(), 4);
+}
+
+#[test]
+fn a_copy_leaves_without_removing_the_original() {
+    the_original_stays_the_host(false);
+}
+
+#[test]
+fn a_copy_that_starts_without_a_network_gives_way_later() {
+    the_original_stays_the_host(true);
+}

@@ -1,0 +1,125 @@
+//! The name of a volume or an image means one thing on all hosts.
+
+use berth_harness::{DockerCli, Finished, until};
+
+use crate::{PATIENCE, cluster, door, expect_lost, expect_why, host_of, sleeper};
+
+fn with_data(docker: &DockerCli, flags: &[&str], script: &str) -> Finished {
+    docker.run(
+        &[
+            &["run", "--rm", "-v", "data:/data"],
+            flags,
+            &["app", "sh", "-c", script],
+        ]
+        .concat(),
+    )
+}
+
+#[test]
+fn a_volume_name_leads_to_its_data_from_every_host() {
+    let mut hosts = cluster(3);
+    let [first, second, last] = [0, 1, 2].map(|at| door(&hosts, at));
+    last.ok(&["volume", "create", "data"]);
+    with_data(
+        &last,
+        &["-e", "constraint:node==host2"],
+        "echo rows > /data/table",
+    )
+    .ok();
+    first.ok(&["volume", "create", "data"]);
+    assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
+    assert_eq!(with_data(&first, &[], "cat /data/table").ok(), "rows");
+    // An empty twin, as older versions made them.
+    hosts.docker(0)[0].ok(&["volume", "create", "data"]);
+    for docker in [&second, &first] {
+        assert_eq!(with_data(docker, &[], "cat /data/table").ok(), "rows");
+    }
+    let on_host1 = ["-e", "constraint:node==host1"];
+    with_data(&first, &on_host1, "true").refused("volume data: not host0, host1");
+    // One for each host, on request.
+    for docker in [&first, &last] {
+        docker.ok(&["volume", "create", "cache"]);
+    }
+    let cached = |docker: &DockerCli, host: &str| {
+        let constraint = format!("constraint:node=={host}");
+        docker.run(&[
+            "run",
+            "--rm",
+            "-v",
+            "cache:/cache",
+            "-e",
+            &constraint,
+            "app",
+            "true",
+        ])
+    };
+    cached(&first, "host0").ok();
+    let twin = cached(&last, "host2");
+    assert!(twin.code == 0 && twin.stderr.contains("an empty one"), "{twin:?}");
+    hosts.power_off(2);
+    expect_lost(&hosts, 0, 2);
+    first
+        .run(&["volume", "create", "data"])
+        .refused("volume data is on host2");
+    with_data(&first, &[], "true").refused("no host fits");
+}
+
+#[test]
+fn an_inherited_volume_keeps_its_container_on_its_host() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    docker.ok(&[
+        "create",
+        "--name",
+        "data",
+        "-e",
+        "constraint:node==host1",
+        "-v",
+        "shop:/data",
+        "app",
+        "true",
+    ]);
+    sleeper(&docker, "web", "--restart always --volumes-from data").ok();
+    docker.ok(&["rm", "data"]);
+    expect_why(&hosts, 0, "web", "it waits for that host: volume shop");
+    assert_eq!(hosts.berth(0, &["drain", "host1"]).code, 1);
+    assert_eq!(host_of(&docker, "web"), 1);
+}
+
+#[test]
+fn a_tag_means_the_image_that_got_it_last() {
+    let hosts = cluster(2);
+    let (first, second) = (door(&hosts, 0), door(&hosts, 1));
+    let own = hosts.docker(0).remove(0);
+    let version = |docker: &DockerCli| {
+        docker.ok(&[
+            "run",
+            "--rm",
+            "-e",
+            "constraint:node==host1",
+            "site",
+            "sh",
+            "-c",
+            "echo $VERSION",
+        ])
+    };
+    own.ok(&["create", "--name", "base", "app", "true"]);
+    let build = |number: u8| own.ok(&["commit", "-c", &format!("ENV VERSION={number}"), "base", "site"]);
+    let old = build(1);
+    assert_eq!(version(&first), "1");
+    let new = build(2);
+    // The other hosts hear of a new image within a moment.
+    let expect_image = |id: &str| {
+        until("the tag to move", PATIENCE, || {
+            let means = |docker: &DockerCli| docker.ok(&["image", "inspect", "-f", "{{.Id}}", "site"]) == id;
+            (means(&first) && means(&second)).then_some(())
+        });
+    };
+    expect_image(&new);
+    // Another name for the old image changes nothing.
+    second.ok(&["tag", &old, "site:previous"]);
+    assert_eq!(version(&second), "2");
+    second.ok(&["tag", &old, "site"]);
+    expect_image(&old);
+    assert_eq!(version(&first), "1");
+}

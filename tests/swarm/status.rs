@@ -1,0 +1,111 @@
+//! What hosts report while others are down, restart and join.
+
+use berth_harness::{Hosts, Process, need_root, until};
+
+use crate::{PATIENCE, berth, cluster, door, expect_lost, listed, registered, sleeper};
+
+#[test]
+fn a_member_without_a_majority_names_the_silent_hosts_and_lists_its_containers() {
+    let mut hosts = cluster(3);
+    sleeper(&door(&hosts, 0), "web", "-e constraint:node==host0").ok();
+    hosts.process(1).kill();
+    hosts.process(2).kill();
+    for is_restarted in [false, true] {
+        if is_restarted {
+            hosts.process(0).kill();
+            hosts.begin(0, "host0");
+        }
+        expect_lost(&hosts, 0, 1);
+        expect_lost(&hosts, 0, 2);
+        assert_eq!(listed(&hosts, 0).len(), 3);
+        assert!(hosts.berth(0, &["hosts"]).stderr.contains("no majority"));
+        assert_eq!(door(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]), "web");
+    }
+    for command in [["volume", "create", "data"], ["rm", "-f", "elsewhere"]] {
+        door(&hosts, 0)
+            .run(&command)
+            .refused("has not reached a majority");
+    }
+}
+
+#[test]
+fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
+    let mut hosts = cluster(3);
+    // Its registrations would last for long by themselves.
+    assert!(hosts.process(2).stop().success());
+    hosts.begin_with(2, "host2", &["--ttl", "600"]);
+    sleeper(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
+    until("its registration", PATIENCE, || {
+        registered(&hosts, 0, "web").pop()
+    });
+    hosts.berth(0, &["cluster-health"]).ok();
+    hosts.power_off(2);
+    until("no registration", PATIENCE, || {
+        registered(&hosts, 0, "web").is_empty().then_some(())
+    });
+    let health = hosts.berth(0, &["cluster-health"]);
+    assert_eq!(
+        (health.code, health.stdout.matches(" is healthy").count()),
+        (5, 2),
+        "{health:?}"
+    );
+}
+
+#[test]
+fn events_follow_hosts_that_restart_and_join() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 3);
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    let join: Vec<&str> = line.split(' ').skip(1).collect();
+    hosts.berth(1, &join).ok();
+    let format = "{{.Actor.Attributes.name}}";
+    let mut events = door(&hosts, 0).command(&[
+        "events",
+        "--since",
+        "1",
+        "--filter",
+        "event=start",
+        "--format",
+        format,
+    ]);
+    let events = Process::start(&mut events, &hosts.path(0, "events"));
+    let mut wanted = String::new();
+    let mut expect_event = |hosts: &Hosts, at: u8, name: &str| {
+        sleeper(&hosts.docker(at)[0], name, "").ok();
+        wanted += &format!("{name}\n");
+        until(&format!("only {wanted:?}"), PATIENCE, || {
+            (events.output() == wanted).then_some(())
+        });
+    };
+    expect_event(&hosts, 1, "before");
+    hosts.process(1).kill();
+    hosts.begin(1, "host1");
+    expect_event(&hosts, 1, "restarted");
+    hosts.berth(2, &join).ok();
+    expect_event(&hosts, 2, "joined");
+}
+
+#[test]
+fn dockers_questions_get_true_answers() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    for docker in hosts.cluster(0).into_iter().chain(hosts.docker(0)) {
+        let missing = docker.run(&["inspect", "nothing"]);
+        assert!(
+            missing.stderr.to_lowercase().contains("no such object"),
+            "{missing:?}"
+        );
+        docker.run(&["service", "ls"]).refused("not supported yet");
+    }
+    sleeper(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();
+    assert_eq!(docker.ok(&["port", "web", "80"]), "192.0.2.2:8000");
+    docker.ok(&["system", "prune", "-f", "--filter", "node=host1"]);
+    let mut compose = berth().command(&["compose", "ls"]);
+    compose.env("DOCKER_HOST", "unix:///run/berth/cluster.sock");
+    compose.env(
+        "BERTH_HOST",
+        format!("unix://{}", hosts.path(0, "berth.sock").display()),
+    );
+    let listed = berth_harness::run(&mut compose, PATIENCE);
+    assert!(listed.stderr.contains("berth -H cluster compose"), "{listed:?}");
+}
