@@ -126,6 +126,45 @@ fn a_leader_whose_disk_is_full_makes_way_and_comes_back() {
     drop(cluster);
 }
 
+#[test]
+fn a_follower_whose_disk_is_full_stays_and_catches_up() {
+    need_root();
+    let scratch = Scratch::new();
+    let disks = disks(&scratch);
+    let cluster = Cluster::start(&berth(), &scratch, 3, &[]);
+    cluster.wait_all();
+    let (clients, leader) = (cluster.clients(), cluster.leader());
+    let full = (leader + 1) % 3;
+    let filler = disks[full].fill();
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let put = |at: usize, body: &str| {
+        until("a write", Duration::from_secs(60), || {
+            let response = request(
+                clients[at],
+                "PUT",
+                "/v2/keys/large?noValueOnSuccess=true",
+                &form,
+                body.as_bytes(),
+            );
+            response.ok().filter(|response| response.status < 300)
+        });
+    };
+    // More than the two segments that it has.
+    let large = format!("value={}", "x".repeat(1 << 20));
+    (0..36).for_each(|_| put(leader, &large));
+    let asked = request(clients[full], "GET", "/v2/keys/large?quorum=true", &[], b"").unwrap();
+    assert!(asked.status >= 500, "{}", asked.status);
+    // A write that waits for room would end the process after ten seconds.
+    let metrics = request(clients[full], "GET", "/metrics", &[], b"").unwrap();
+    let metrics = String::from_utf8(metrics.body).unwrap();
+    assert!(
+        metrics.lines().any(|line| line == "berth_log_write_seconds 0"),
+        "{metrics}"
+    );
+    std::fs::remove_file(filler).unwrap();
+    put(full, "value=small");
+}
+
 /// Seconds that the leader is looked at while all disks are full: it changed every second once.
 const RESTS: u64 = 3;
 const RESTS_IN_FULL: u64 = 6;

@@ -377,6 +377,8 @@ impl EventLoop {
                         "a forwarded write was dropped: the disk is full"
                     );
                 }
+            } else if self.cannot_store(&message) {
+                tracing::debug!(from = message.from, "entries were dropped: the disk is full");
             } else {
                 self.replica.queue(Input::Message(message), now);
             }

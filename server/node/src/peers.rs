@@ -299,10 +299,24 @@ impl Cluster {
                 }
             } else if self.members_move && !said.peer_urls.is_empty() {
                 // An address that was another member's is free when that one has said where it is now.
-                let others = roster.members.values().filter(|other| other.id != said.id);
-                let mut taken = others.flat_map(|other| &other.peer_urls);
-                if !taken.any(|url| said.peer_urls.contains(url)) {
-                    wanted.peer_urls.clone_from(&said.peer_urls);
+                let mut others = roster.members.values().filter(|other| other.id != said.id);
+                let holder =
+                    others.find(|other| other.peer_urls.iter().any(|url| said.peer_urls.contains(url)));
+                let has_moved = |holder: &Member| {
+                    let now = if holder.id == self.own.id {
+                        Some(&self.own)
+                    } else {
+                        heard.get(&holder.id).map(|heard| &heard.member)
+                    };
+                    now.is_some_and(|now| !now.peer_urls.is_empty() && now.peer_urls != holder.peer_urls)
+                };
+                match holder {
+                    None => wanted.peer_urls.clone_from(&said.peer_urls),
+                    // Members that have swapped would wait for each other. Another spelling of the new address frees the old one.
+                    Some(holder) if has_moved(holder) => {
+                        wanted.peer_urls = said.peer_urls.iter().map(|url| format!("{url}/")).collect();
+                    }
+                    Some(_) => {}
                 }
             }
             (wanted != *known).then_some(wanted)

@@ -180,6 +180,16 @@ impl EventLoop {
         }
     }
 
+    /// Whether a message brings entries for a log that is nearly full. A leader with room would fill it, which ends the process. To
+    /// the leader they are lost, so it sends them again; one without room sends only what the reserve is for.
+    pub(super) fn cannot_store(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgAppend
+            && !message.entries.is_empty()
+            && !self.room.is_left()
+            && !self.effects.has_reserve()
+            && self.effects.peers.cluster().room_of(message.from) == LogRoom::Left
+    }
+
     /// A leader whose log cannot grow lets another member lead that has room; what is on its way still fits. Where nobody has
     /// any, each change of the leader would only take some of what is left.
     fn make_way(&mut self, now: Millis) {
