@@ -155,7 +155,8 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     print(&table(&hosts))?;
     if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
         note(
-            "this host reaches no majority of the store's members: it takes no writes, and the list may be out of date",
+            "this host takes no writes, and the list may be out of date: it reaches no majority of the store's members, or its \
+             log says that it has a copied disk",
         );
     }
     say_what_two_can(&hosts);

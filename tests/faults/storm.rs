@@ -30,7 +30,7 @@ const SPARE: Duration = Duration::from_secs(60);
 /// No answer takes longer meanwhile, on a busy machine: an idle one needs milliseconds.
 const LONGEST: Duration = Duration::from_secs(15);
 
-/// A million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo test --test faults due_in_one_second`.
+/// A million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo xtask test due_in_one_second`.
 #[test]
 fn a_crowd_of_keys_that_are_due_in_one_second() {
     let due =

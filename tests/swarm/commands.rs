@@ -56,6 +56,22 @@ fn a_container_that_is_removed_during_a_drain_stays_removed() {
 }
 
 #[test]
+fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    let run =
+        "run -d --name web --restart always --stop-timeout 2 -e constraint:node==~host1 app sleep 10000";
+    docker.ok(&run.split(' ').collect::<Vec<_>>());
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    expect_why(&hosts, 0, "web", "which was drained");
+    docker.ok(&["stop", "-t", "0", "web"]);
+    assert_eq!(
+        docker.ok(&["inspect", "-f", "{{.Node.Name}} {{.State.Status}}", "web"]),
+        "host0 exited"
+    );
+}
+
+#[test]
 fn a_container_that_no_host_can_create_is_listed_and_removed() {
     let hosts = cluster(2);
     let docker = door(&hosts, 1);

@@ -14,6 +14,24 @@ fn the_original_stays_the_host(is_cut_off: bool) {
         hosts.berth(at, &join).ok();
     }
     expect_voters(&hosts, 3);
+    let create = [
+        "create",
+        "--name",
+        "web",
+        "-e",
+        "constraint:node==host2",
+        "app",
+        "true",
+    ];
+    let id = crate::door(&hosts, 0).ok(&create);
+    // The engine's directory names the bridge of its host, so the copy gets the same container in another way.
+    let target = format!("/containers/create?name=web&berth-id={id}");
+    let (json, body) = (
+        [("Content-Type", "application/json")],
+        br#"{"Image": "app", "Cmd": ["true"]}"#,
+    );
+    let created = berth_harness::request_unix(&hosts.path(3, "berth.sock"), "POST", &target, &json, body);
+    assert_eq!(created.unwrap().status, 201);
     assert!(hosts.process(3).stop().success());
     assert!(hosts.process(2).stop().success());
     let (from, to) = (hosts.path(2, "data"), hosts.path(3, "data"));
@@ -37,6 +55,8 @@ fn the_original_stays_the_host(is_cut_off: bool) {
     });
     hosts.berth(3, &["leave"]).ok();
     put(&hosts, 3, "own", "store");
+    let containers = |at: u8| hosts.docker(at)[0].ok(&["ps", "-aq", "--no-trunc"]);
+    assert_eq!((containers(2), containers(3)), (id, String::new()));
     until("the original at its address", PATIENCE, || {
         let row = listed(&hosts, 0).remove(2);
         let members = keys(&hosts, 0, "GET", "/v2/members", "")?.to_string();

@@ -33,7 +33,7 @@ fn a_host_that_has_not_synced_does_not_take_itself_for_the_last_one() {
 fn the_keys_of_a_last_host_survive_its_next_cluster() {
     let hosts = cluster(2);
     put(&hosts, 0, "precious", "1");
-    hosts.berth(0, &["leave"]).ok();
+    door(&hosts, 0).ok(&["swarm", "leave"]);
     hosts.berth(1, &["leave"]).ok();
     expect_key(&hosts, 1, "precious", "1");
     join(&hosts, 1, 0);

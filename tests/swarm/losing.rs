@@ -233,3 +233,32 @@ fn the_only_voter_starts_again_with_and_without_the_second_host() {
     put(&hosts, 0, "alone", "yes");
     expect_key(&hosts, 0, "kept", "yes");
 }
+
+#[test]
+fn members_swap_their_addresses() {
+    let mut hosts = crate::cluster(3);
+    for (at, other) in [(0, 1), (1, 0)] {
+        hosts.process(at).kill();
+        let address = hosts.lan.address(other);
+        crate::shell(
+            &hosts,
+            at,
+            &format!("ip addr flush dev eth0; ip addr add {address}/24 dev eth0"),
+        );
+    }
+    for at in 0..3 {
+        crate::shell(&hosts, at, "ip neigh flush dev eth0");
+    }
+    hosts.begin(0, "host0");
+    hosts.begin(1, "host1");
+    until("their new addresses in the log", 2 * PATIENCE, || {
+        let members = crate::keys(&hosts, 2, "GET", "/v2/members", "")?;
+        let is_at = |name: &str, url: &str| {
+            let mut members = members["members"].as_array().into_iter().flatten();
+            members.any(|member| member["name"] == name && member["peerURLs"][0] == url)
+        };
+        (is_at("host0", "https://192.0.2.2:2380") && is_at("host1", "https://192.0.2.1:2380")).then_some(())
+    });
+    hosts.process(2).kill();
+    put(&hosts, 0, "without", "the third");
+}

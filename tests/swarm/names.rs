@@ -35,12 +35,10 @@ fn a_volume_name_leads_to_its_data_from_every_host() {
         assert_eq!(with_data(docker, &[], "cat /data/table").ok(), "rows");
     }
     let on_host1 = ["-e", "constraint:node==host1"];
-    with_data(&first, &on_host1, "true").refused("volume data: not host0, host1");
+    with_data(&first, &on_host1, "true").refused("no host fits: volume data");
     // One for each host, on request.
-    for docker in [&first, &last] {
-        docker.ok(&["volume", "create", "cache"]);
-    }
     let cached = |docker: &DockerCli, host: &str| {
+        docker.ok(&["volume", "create", "cache"]);
         let constraint = format!("constraint:node=={host}");
         docker.run(&[
             "run",
@@ -54,7 +52,7 @@ fn a_volume_name_leads_to_its_data_from_every_host() {
         ])
     };
     cached(&first, "host0").ok();
-    let twin = cached(&last, "host2");
+    let twin = cached(&first, "host2");
     assert!(twin.code == 0 && twin.stderr.contains("an empty one"), "{twin:?}");
     hosts.power_off(2);
     expect_lost(&hosts, 0, 2);
@@ -120,6 +118,10 @@ fn a_tag_means_the_image_that_got_it_last() {
     second.ok(&["tag", &old, "site:previous"]);
     assert_eq!(version(&second), "2");
     second.ok(&["tag", &old, "site"]);
+    expect_image(&old);
+    own.ok(&["tag", &new, "site"]);
+    expect_image(&new);
+    own.ok(&["tag", &old, "site"]);
     expect_image(&old);
     assert_eq!(version(&first), "1");
 }

@@ -39,7 +39,8 @@ fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
         registered(&hosts, 0, "web").pop()
     });
     hosts.berth(0, &["cluster-health"]).ok();
-    hosts.power_off(2);
+    // Its kernel still accepts connections.
+    hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);
     until("no registration", PATIENCE, || {
         registered(&hosts, 0, "web").is_empty().then_some(())
     });

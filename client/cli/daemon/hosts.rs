@@ -173,9 +173,22 @@ impl Hosts for ClusterApi {
         query: &'a str,
         body: &'a [u8],
     ) -> HostsAnswer<'a> {
+        let (cluster, method, query, body) = (
+            Arc::clone(&self.0),
+            method.to_owned(),
+            query.to_owned(),
+            body.to_vec(),
+        );
+        let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
+        // A client that is interrupted must not leave a join or a leave half done.
+        let task = tokio::spawn(async move {
+            let path: Vec<&str> = path.iter().map(String::as_str).collect();
+            cluster.answer(&method, &path, &query, &body).await
+        });
         Box::pin(async move {
-            let answer = self.0.answer(method, path, query, body).await;
-            answer.map(|SwarmAnswer { status, document }| (status, document))
+            task.await
+                .ok()?
+                .map(|SwarmAnswer { status, document }| (status, document))
         })
     }
 

@@ -58,7 +58,7 @@ pub(crate) struct Door {
     host: Arc<Active>,
     /// The hosts of processes that were added to containers lately.
     execs: Mutex<HashMap<String, String>>,
-    /// Names for which `volume create` has returned the volume of another host.
+    /// Names of `volume create` that no container has used yet.
     requested_volumes: Mutex<HashSet<String>>,
 }
 
@@ -117,6 +117,15 @@ impl Door {
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         let outcome = match (head.method.as_str(), &segments[..]) {
+            ("POST", ["swarm", "leave"]) => {
+                // Leaving closes this socket with its connections, and the client still needs the response.
+                let (door, plan) = (
+                    Arc::clone(self),
+                    Plan::Of(self.host.id.clone(), head.target.clone()),
+                );
+                tokio::spawn(async move { door.carry_out(&head, client, Ok(plan)).await });
+                return Ok(());
+            }
             (method, _) if self.host.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
                 .host
                 .refuse_on_duplicate()

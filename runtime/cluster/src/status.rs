@@ -24,7 +24,7 @@ impl Active {
         self.until_synced().await;
         let (view, age) = (Arc::clone(&self.view.borrow()), self.renewed.borrow().elapsed());
         let mut rows = view.rows(&self.id);
-        if view.is_known && age < STALE_AFTER {
+        if view.is_known && age < STALE_AFTER && !self.is_duplicate() {
             return rows;
         }
         if !view.is_known {

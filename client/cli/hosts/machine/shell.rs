@@ -171,11 +171,7 @@ impl<'a> Shell<'a> {
 
     fn printed(&self, done: &Output) -> anyhow::Result<String> {
         if done.status.success() {
-            let all = String::from_utf8_lossy(&done.stdout);
-            return Ok(all
-                .split_once(OUTPUT_BEGINS)
-                .map_or(&*all, |(_, output)| output)
-                .to_owned());
+            return Ok(without_greeting(&String::from_utf8_lossy(&done.stdout)).to_owned());
         }
         let said = String::from_utf8_lossy(&done.stderr);
         let lines = said
@@ -195,6 +191,12 @@ impl<'a> Shell<'a> {
             step.map(|step| format!("\n{step}")).unwrap_or_default()
         )
     }
+}
+
+fn without_greeting(output: &str) -> &str {
+    output
+        .split_once(OUTPUT_BEGINS)
+        .map_or(output, |(_, output)| output)
 }
 
 /// What helps against a failure that ssh or sudo has told of.
@@ -258,4 +260,20 @@ fn scp_uri(access: &SshAccess, user: &str, path: &str) -> String {
         "scp://{user}{host}{port}/{}",
         path.replace('%', "%25").replace('+', "%2B")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_greeting_of_a_login_shell_is_no_output_of_a_script() -> anyhow::Result<()> {
+        let line = format!(
+            "echo Welcome; {}",
+            shlex::try_join(["sh", "-c", AS_ROOT, "sh", "echo result"])?
+        );
+        let output = Command::new("sh").args(["-c", &line]).output()?;
+        assert_eq!(without_greeting(str::from_utf8(&output.stdout)?), "result\n");
+        Ok(())
+    }
 }

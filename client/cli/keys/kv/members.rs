@@ -248,12 +248,17 @@ async fn look(session: &Session) -> Outcome {
     Ok(code)
 }
 
-/// Whether one of a member's peer URLs accepts a connection.
+/// Whether a member's process closes an empty connection to one of its peer URLs. The kernel accepts one for a frozen process, too.
 async fn accepts_peers(member: &Member) -> bool {
-    const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
     for (_, address) in member.peer_urls.iter().filter_map(|url| url.split_once("://")) {
-        let connecting = tokio::net::TcpStream::connect(address.trim_end_matches('/'));
-        if matches!(tokio::time::timeout(CONNECT_TIMEOUT, connecting).await, Ok(Ok(_))) {
+        let probe = async {
+            let mut stream = tokio::net::TcpStream::connect(address.trim_end_matches('/')).await?;
+            stream.shutdown().await?;
+            stream.read(&mut [0]).await
+        };
+        if matches!(tokio::time::timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(_))) {
             return true;
         }
     }

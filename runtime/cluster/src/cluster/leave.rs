@@ -74,6 +74,12 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
+        if active.is_duplicate() {
+            // The original has them. Here they would run a second time, under the same ids.
+            for id in active.records.ids() {
+                crate::copies::steps::remove(&active, &id).await?;
+            }
+        }
         let holds_member = active.own().is_member || self.half.has_saved_store() || self.half.was_removed();
         // The last host keeps the cluster's keys.
         if holds_member && !was_last {

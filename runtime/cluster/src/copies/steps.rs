@@ -121,7 +121,7 @@ pub(super) async fn start(host: &Active, id: &str, container: &Container) -> Res
 }
 
 /// Stops and removes a container, with the networks that it leaves empty and without its volumes.
-pub(super) async fn remove(host: &Active, id: &str) -> Result<(), Refusal> {
+pub(crate) async fn remove(host: &Active, id: &str) -> Result<(), Refusal> {
     let path = format!("/containers/{id}");
     if let Some(seen) = host.look_up::<ContainerInspect>(&format!("{path}/json")).await? {
         // What cannot be stopped is killed by the removal.

@@ -8,7 +8,7 @@ use berth_scheduler::{Activity, Container, retire};
 use berth_wire::docker::ContainerInspect;
 use http::{Method, StatusCode};
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::head::Head;
 use super::{Door, LONGEST_ANSWER, Plan};
@@ -21,7 +21,7 @@ use crate::schedule::Fate;
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// Longest wait until the store has recorded a command; an election fits in.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the container's host has to report a removal, before this host records it.
+/// How long the container's host has to report a change, before this host records or repeats it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a write that met a concurrent change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -74,21 +74,45 @@ impl Door {
     }
 
     pub(super) async fn stop(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Plan, Refusal> {
-        let (host, id) = self.find_container(reference).await?;
+        let (mut host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         if !self.is_placed(&id) {
             return Ok(Plan::Of(host, target));
         }
-        let request = (Method::POST, target.as_str());
-        let response = self
-            .host
-            .call(&host, request, &Value::Null, ENGINE_TIMEOUT)
-            .await?;
-        if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
+        let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
+        // A move may start the container after the engine has found it stopped. Then it is stopped again, on its new host.
+        loop {
+            let response = self
+                .host
+                .call(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
+                .await?;
+            let has_left = response.status == StatusCode::NOT_FOUND
+                && (deadline.is_some() || self.placed(&id).is_some());
+            if response.status.is_success() {
+                status = response.status;
+            } else if response.status != StatusCode::NOT_MODIFIED && !has_left {
+                return Ok(respond(&response));
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
             let is_stopped = |one: &Container| one.activity() != Activity::Running;
-            self.until_recorded((&host, &id), "stopped", is_stopped).await?;
+            let attempt = timeout(
+                REPORT_TIMEOUT,
+                self.until_recorded((&host, &id), "stopped", is_stopped),
+            );
+            match attempt
+                .await
+                .unwrap_or_else(|_| Err(self.unrecorded(&host, "stopped")))
+            {
+                Ok(()) => return Ok(Plan::Answer(status, Value::Null)),
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => sleep(5 * RETRY_INTERVAL).await,
+            }
+            let moved = self.placed(&id).filter(Container::is_settled);
+            host = moved
+                .as_ref()
+                .and_then(Container::host)
+                .map_or(host, str::to_owned);
         }
-        Ok(respond(&response))
     }
 
     pub(super) async fn update(

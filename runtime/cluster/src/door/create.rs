@@ -172,11 +172,11 @@ impl Door {
 
     /// Networks and volumes that were only names here have gone to the container's host.
     async fn remove_placeholders(&self, request: &Request) {
-        for pin in &request.pins {
+        for pin in request.pins.iter().filter(|pin| pin.is_soft) {
             match &pin.tie {
-                Tie::Network(id) if pin.is_soft => remove_if_unused(&self.host, id).await,
+                Tie::Network(id) => remove_if_unused(&self.host, id).await,
                 Tie::Volume(name) => self.remove_placeholder(name).await,
-                Tie::Network(_) | Tie::Container(_) | Tie::Host => {}
+                Tie::Container(_) | Tie::Host => {}
             }
         }
     }

@@ -63,21 +63,22 @@ impl Door {
         let holders = self.holders(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
         if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.host.id) {
-            // Only hosts that have reported another image under one of its names are asked.
+            // Other hosts are asked only if one has reported another image under one of its names.
             let view = Arc::clone(&self.host.view.borrow());
-            let disagrees = |host: &str| {
-                let mut reported = view
+            let namesakes = |host: &str| {
+                let status = view
                     .status
                     .get(host)
-                    .into_iter()
-                    .flat_map(|status| &status.inventory.images);
-                host != self.host.id
-                    && !view.is_lost(host)
-                    && reported.any(|(id, names)| {
-                        *id != own.id && names.iter().any(|name| own.repo_tags.contains(name))
-                    })
+                    .filter(|_| host != self.host.id && !view.is_lost(host));
+                let reported = status.into_iter().flat_map(|status| &status.inventory.images);
+                reported.filter(|(_, names)| names.iter().any(|name| own.repo_tags.contains(name)))
             };
-            let responses = self.ask_some(&target, disagrees, LONGEST_ANSWER).await;
+            let is_contested = view
+                .hosts
+                .keys()
+                .any(|host| namesakes(host).any(|(id, _)| *id != own.id));
+            let is_asked = |host: &str| is_contested && namesakes(host).next().is_some();
+            let responses = self.ask_some(&target, is_asked, LONGEST_ANSWER).await;
             images.extend(responses.into_iter().filter_map(|(host, response)| {
                 Some((
                     host.id.clone(),

@@ -46,14 +46,16 @@ impl Door {
             self.host.require_synced()?;
         }
         let others = self.other_holders(&path, |inventory| inventory.volumes.contains(name));
-        let others = self.rank_twins(name, others.await).await;
+        let mut others = self.rank_twins(name, others.await).await;
         Ok(match own {
             None if others.is_empty() => Location::Nowhere,
             Some(volume) if is_placeholder && others.is_empty() => Location::Placeholder(volume),
-            Some(volume) if !is_placeholder => {
-                Location::Hosts([vec![(self.host.id.clone(), volume)], others].concat())
+            Some(volume) => {
+                let position = if is_placeholder { others.len() } else { 0 };
+                others.insert(position, (self.host.id.clone(), volume));
+                Location::Hosts(others)
             }
-            None | Some(_) => Location::Hosts(others),
+            None => Location::Hosts(others),
         })
     }
 
@@ -93,7 +95,7 @@ impl Door {
             Some(name) => self.find_volume(name).await?,
             None => self.host.id.clone(),
         };
-        if host != self.host.id {
+        if let Some(name) = request["Name"].as_str() {
             let mut requested = self
                 .requested_volumes
                 .lock()
@@ -101,7 +103,7 @@ impl Door {
             if requested.len() >= MAX_REQUESTED {
                 requested.clear();
             }
-            requested.extend(request["Name"].as_str().map(str::to_owned));
+            requested.insert(name.to_owned());
         }
         Ok(Plan::Of(host, head.target.clone()))
     }
@@ -120,7 +122,7 @@ impl Door {
         request: &mut Request,
         name: &str,
     ) -> Result<Option<String>, Refusal> {
-        let mut warning = None;
+        let (is_requested, mut warning) = (self.was_requested(name), None);
         let (hosts, template, is_soft) = match self.locate_volume(name).await? {
             Location::Nowhere => (Vec::new(), None, true),
             Location::Placeholder(volume) => (vec![self.host.id.clone()], Some(volume), true),
@@ -128,10 +130,6 @@ impl Door {
                 let (mut hosts, mut volumes): (Vec<String>, Vec<Value>) = holders.into_iter().unzip();
                 let mut template = None;
                 let named = self.named_host(request).filter(|named| !hosts.contains(named));
-                // A placeholder on the named host is such a request, too.
-                let has_placeholder = named.as_ref() == Some(&self.host.id)
-                    && self.host.look_up::<Value>(&path(name)).await?.is_some();
-                let is_requested = self.was_requested(name) || has_placeholder;
                 if let Some(named) = named.filter(|_| is_requested) {
                     let view = self.host.view.borrow();
                     let (data, empty) = (view.host_name(&hosts[0]), view.host_name(&named));

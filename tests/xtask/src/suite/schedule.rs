@@ -9,7 +9,7 @@ use super::catalog::Test;
 const RULES: &str = include_str!("../../../schedule.txt");
 
 /// Tests start while fewer threads than this want each processor: enough to keep it busy, and few enough to meet timeouts.
-const TARGET_LOAD: f32 = 2.5;
+const TARGET_LOAD: f32 = 3.5;
 /// Tests for each processor, however idle the machine is.
 const MAX_TESTS: usize = 8;
 /// A younger test does not show in the load yet, and counts as one busy thread.
