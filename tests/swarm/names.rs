@@ -48,7 +48,8 @@ fn a_volume_name_leads_to_its_data_from_every_host() {
             "-e",
             &constraint,
             "app",
-            "true",
+            "touch",
+            "/cache/x",
         ])
     };
     cached(&first, "host0").ok();
