@@ -119,13 +119,11 @@ fn say_what_two_can(hosts: &[HostRow]) {
 }
 
 async fn leave(global: &Global, force: bool) -> Outcome {
-    let kept = client(global)?.leave_and_list_kept_stores(force).await?;
-    note("this host is on its own again; its containers go on");
-    for directory in kept {
-        note(&format!(
-            "store data that is no longer in use is kept in {directory}"
-        ));
+    let notes = client(global)?.leave_with_notes(force).await?;
+    if notes.is_empty() {
+        note("this host is on its own again; its containers go on");
     }
+    notes.iter().for_each(|text| note(text));
     Ok(0)
 }
 
@@ -155,8 +153,8 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     print(&table(&hosts))?;
     if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
         note(
-            "this host takes no writes, and the list may be out of date: it reaches no majority of the store's members, or its \
-             log says that it has a copied disk",
+            "this host takes no writes, and the list may be out of date. It reaches no majority of the store's members, unless its \
+             log names another cause",
         );
     }
     say_what_two_can(&hosts);

@@ -154,6 +154,8 @@ fn a_follower_whose_disk_is_full_stays_and_catches_up() {
     (0..36).for_each(|_| put(leader, &large));
     let asked = request(clients[full], "GET", "/v2/keys/large?quorum=true", &[], b"").unwrap();
     assert!(asked.status >= 500, "{}", asked.status);
+    let refused = request(clients[full], "PUT", "/v2/keys/small", &form, b"value=x").unwrap();
+    assert_eq!(refused.status, 503);
     // A write that waits for room would end the process after ten seconds.
     let metrics = request(clients[full], "GET", "/metrics", &[], b"").unwrap();
     let metrics = String::from_utf8(metrics.body).unwrap();

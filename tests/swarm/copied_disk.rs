@@ -53,7 +53,19 @@ fn the_original_stays_the_host(is_cut_off: bool) {
             .all(|at| hosts.log(*at).contains("copied disk"))
             .then_some(())
     });
-    hosts.berth(3, &["leave"]).ok();
+    // It remembers that, also when it cannot reach the original.
+    hosts.process(3).kill();
+    shell(&hosts, 3, "ip link set eth0 down");
+    hosts.begin(3, "host2");
+    hosts
+        .berth(3, &["hosts", "label", "host2", "a=b"])
+        .refused("copied disk");
+    let left = hosts.berth(3, &["leave"]);
+    assert!(
+        left.code == 0 && left.stderr.contains("were removed here"),
+        "{left:?}"
+    );
+    shell(&hosts, 3, "ip link set eth0 up");
     put(&hosts, 3, "own", "store");
     let containers = |at: u8| hosts.docker(at)[0].ok(&["ps", "-aq", "--no-trunc"]);
     assert_eq!((containers(2), containers(3)), (id, String::new()));

@@ -121,7 +121,12 @@ impl Active {
             body.to_string().into()
         };
         let answer = ask(engine, method, target, body, limit).await;
-        answer.map_err(|error| Refusal::unavailable(format!("no answer: {error}")))
+        answer.map_err(|error| {
+            Refusal::unavailable(format!(
+                "no response from {}: {error}",
+                self.view.borrow().host_name(id)
+            ))
+        })
     }
 
     /// Asks the engine of a host; `limit` is for other hosts.

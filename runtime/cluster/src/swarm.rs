@@ -68,8 +68,8 @@ impl Cluster {
                 async { self.join(&read::<JoinRequest>(body)?).await.and_then(found) }.await
             }
             ("POST", ["swarm", "leave"]) => {
-                let set_aside = self.leave(flag(query, "force")).await;
-                set_aside.map(|directories| json!({ "KeptStores": directories }))
+                let notes = self.leave(flag(query, "force")).await;
+                notes.map(|notes| json!({ "Notes": notes }))
             }
             _ if self.active().is_none() => match path {
                 ["berth", "hosts"] => found(self.rows()),

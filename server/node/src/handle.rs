@@ -119,12 +119,13 @@ impl Handle {
         }
         let published = self.shared.published.load();
         let status = &published.status;
-        let room = if self.cluster.is_several() && status.leader != status.id {
-            self.cluster.room_of(status.leader)
-        } else if self.room.takes_upkeep() {
-            LogRoom::Upkeep
-        } else {
+        let room = if !self.room.takes_upkeep() {
+            // A follower could forward the write, but would never apply it and respond.
             LogRoom::Nothing
+        } else if self.cluster.is_several() && status.leader != status.id {
+            self.cluster.room_of(status.leader)
+        } else {
+            LogRoom::Upkeep
         };
         match room {
             LogRoom::Left | LogRoom::Unknown => true,

@@ -131,22 +131,20 @@ impl EngineClient {
     /// # Errors
     /// As every request.
     pub async fn leave(&self, force: bool) -> Result<(), SdkError> {
-        self.leave_and_list_kept_stores(force).await.map(drop)
+        self.leave_with_notes(force).await.map(drop)
     }
 
-    /// The same; returns the directories on the host with store data that it no longer uses.
+    /// The same; returns sentences about what has become of the host's containers and data. An older engine has none.
     ///
     /// # Errors
     /// As every request.
-    pub async fn leave_and_list_kept_stores(&self, force: bool) -> Result<Vec<String>, SdkError> {
+    pub async fn leave_with_notes(&self, force: bool) -> Result<Vec<String>, SdkError> {
         let call = Call::new(Method::POST, format!("{API}/swarm/leave?force={force}"));
         let response = self.transport.send(call).await?;
         refuse(&self.transport, &response)?;
         let mut document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let kept = document.get_mut("KeptStores").map(Value::take);
-        Ok(kept
-            .and_then(|kept| serde_json::from_value(kept).ok())
-            .unwrap_or_default())
+        let notes = document.get_mut("Notes").map(Value::take).unwrap_or_default();
+        Ok(serde_json::from_value(notes).unwrap_or_default())
     }
 
     /// All hosts of the cluster; none without one.

@@ -25,12 +25,19 @@ use crate::roles::StoreRole;
 use crate::state::place;
 use crate::ways::{LONGEST_WAY, Purpose, Ways};
 
+/// The file that marks a duplicate, with the address of its original.
+const VERDICT: &str = "duplicate";
 /// How long a start waits for the other members to say where they know this host.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether another machine is this host. To be asked before the host's member starts.
 pub async fn is_duplicate(data_dir: &Path, own: &OwnHost) -> bool {
-    let Ok(ways) = Ways::open(Folder::of(data_dir)) else {
+    let folder = Folder::of(data_dir);
+    if let Ok(original) = folder.read(VERDICT) {
+        tracing::error!(original, "{DUPLICATE}");
+        return true;
+    }
+    let Ok(ways) = Ways::open(folder.clone()) else {
         return false;
     };
     // A copy may have become the host, at another address, while this machine was off.
@@ -47,7 +54,21 @@ pub async fn is_duplicate(data_dir: &Path, own: &OwnHost) -> bool {
         serde_json::from_str::<HostDocument>(&event.node.value?).ok()
     });
     let address = recorded.as_ref().map_or(&own.address, |host| &host.address);
-    answers_as(&ways, (&own.id, ""), address, own.port).await
+    let is_found = answers_as(&ways, (&own.id, ""), address, own.port).await;
+    if is_found {
+        remember(&folder, address);
+    }
+    is_found
+}
+
+/// After a power cut the duplicate may start first, and would take the host over with its stale data.
+fn remember(folder: &Folder, original: &str) {
+    if let Err(error) = folder.write(VERDICT, original) {
+        tracing::warn!(
+            reason = error.message,
+            "the next start has to find the original again"
+        );
+    }
 }
 
 /// Whether another process answers at an address with the certificate of a host. `lease` tells this process from the others:
@@ -100,7 +121,10 @@ impl Active {
     /// Whether another machine is this host at that address; then this one is a duplicate from now on.
     pub(super) async fn has_original_at(&self, address: &str) -> bool {
         let is_found = answers_as(&self.ways, (&self.id, &self.lease), address, self.own().port).await;
-        self.duplicate.fetch_or(is_found, Ordering::Relaxed);
+        if is_found {
+            self.duplicate.store(true, Ordering::Relaxed);
+            remember(&self.folder, address);
+        }
         is_found
     }
 

@@ -1,6 +1,5 @@
 //! `berth leave` and `berth hosts rm`. Each step rests on a quorum read, and the steps that can be refused come first.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,12 +54,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Leaves the cluster. Containers go on, and the host has a store of its own again. Returns the store directories that were
-    /// set aside.
+    /// Leaves the cluster. The host has a store of its own again. Returns what the operator has to know about its containers and
+    /// its data.
     ///
     /// # Errors
     /// When the other hosts cannot be notified, unless `force` is set.
-    pub async fn leave(&self, force: bool) -> Result<Vec<PathBuf>, Refusal> {
+    pub async fn leave(&self, force: bool) -> Result<Vec<String>, Refusal> {
         let _changing = self.changing.lock().await;
         let active = self.active().ok_or_else(not_in_one)?;
         let was_last = match self.deregister(&active).await {
@@ -88,7 +87,23 @@ impl Cluster {
             self.fall_back(StoreRole::Alone).await;
             self.half.retire_saved_store()?;
         }
-        Ok(self.half.take_set_aside())
+        let containers = if active.is_duplicate() {
+            "the placed containers of its original were removed here, and their volumes kept"
+        } else {
+            "its containers go on"
+        };
+        let kept = self.half.take_set_aside().into_iter();
+        let kept = kept.map(|path| {
+            format!(
+                "store data that is no longer in use is kept in {}",
+                path.display()
+            )
+        });
+        Ok(
+            std::iter::once(format!("this host is on its own again; {containers}"))
+                .chain(kept)
+                .collect(),
+        )
     }
 
     /// Removes this host from the cluster's store; true if it was the last one.
