@@ -4,8 +4,8 @@ use berth_harness::{Hosts, need_root, until};
 
 use crate::{PATIENCE, berth, expect_key, expect_voters, keys, listed, put, shell};
 
-/// `is_cut_off`: the copy starts before its network works.
-fn the_original_stays_the_host(is_cut_off: bool) {
+/// Three hosts, and a stopped fourth machine with the disk of host2; the line that joins, and the id of a container of host2.
+fn cluster_with_a_copy() -> (Hosts, String, String) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 4);
     let line = hosts.berth(0, &["up"]).ok().to_owned();
@@ -42,6 +42,13 @@ fn the_original_stays_the_host(is_cut_off: bool) {
         &format!("rm -r {to}/store; cp -a {from}/cluster {from}/store* {to}"),
     );
     hosts.begin(2, "host2");
+    (hosts, line, id)
+}
+
+/// `is_cut_off`: the copy starts before its network works.
+fn the_original_stays_the_host(is_cut_off: bool) {
+    let (mut hosts, line, id) = cluster_with_a_copy();
+    let join = ["join", "--drop-keys", line.trim_start_matches("berth join ")];
     if is_cut_off {
         shell(&hosts, 3, "ip link set eth0 down");
     }

@@ -34,6 +34,8 @@ fn a_volume_name_leads_to_its_data_from_every_host() {
     for docker in [&second, &first] {
         assert_eq!(with_data(docker, &[], "cat /data/table").ok(), "rows");
     }
+    first.ok(&["volume", "rm", "data"]);
+    assert_eq!(with_data(&first, &[], "cat /data/table").ok(), "rows");
     let on_host1 = ["-e", "constraint:node==host1"];
     with_data(&first, &on_host1, "true").refused("no host fits: volume data");
     // One for each host, on request.

@@ -211,6 +211,8 @@ impl Door {
                 Ok(Plan::Of(host, head.target.clone()))
             }
             (_, ["exec", id, ..]) => Ok(Plan::Of(self.find_exec(id).await?, head.target.clone())),
+            // Of twins, this host's own is removed: it may be the empty one.
+            ("DELETE", ["volumes", name]) if self.has_volume(name).await? => own(),
             (_, ["volumes", name, ..]) => Ok(Plan::Of(self.find_volume(name).await?, head.target.clone())),
             (_, ["networks", name, ..]) if *name != "create" => {
                 Ok(Plan::Of(self.find_network(name).await, head.target.clone()))

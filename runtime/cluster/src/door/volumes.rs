@@ -72,7 +72,11 @@ impl Door {
         ranked.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    /// The host that answers requests about a volume: this one if none has it.
+    pub(super) async fn has_volume(&self, name: &str) -> Result<bool, Refusal> {
+        Ok(self.host.look_up::<Value>(&path(name)).await?.is_some())
+    }
+
+    /// The host that handles requests about a volume: this one if none has it.
     pub(super) async fn find_volume(self: &Arc<Self>, name: &str) -> Result<String, Refusal> {
         let Location::Hosts(mut holders) = self.locate_volume(name).await? else {
             return Ok(self.host.id.clone());
