@@ -43,8 +43,11 @@ impl Program {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.path);
+        // A shell starts background jobs with SIGINT and SIGQUIT ignored, which the tests' processes would inherit.
+        let mut command = Command::new("env");
         command
+            .arg("--default-signal")
+            .arg(&self.path)
             .current_dir(&self.directory)
             .env("CARGO_MANIFEST_DIR", &self.directory)
             .stdin(Stdio::null());
