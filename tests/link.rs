@@ -1,5 +1,5 @@
 //! Build script: links the unoptimized binary at a fixed address. The tests start it thousands of times, and applying its 300,000
-//! relocations is a third of a short command's time. Optimized builds stay position-independent.
+//! relocations is a quarter of a short command's time. Optimized builds stay position-independent.
 #![allow(clippy::print_stdout, reason = "cargo reads it")]
 
 fn main() {

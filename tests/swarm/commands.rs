@@ -7,7 +7,7 @@ use crate::{PATIENCE, cluster, door, expect_why, running_on, shell, sleeper};
 const ON_HOST2: &str = "--restart unless-stopped -e constraint:node==~host2";
 
 #[test]
-fn a_command_that_the_store_has_not_recorded_fails() {
+fn a_command_fails_unless_the_store_has_recorded_it() {
     let hosts = cluster(3);
     let docker = door(&hosts, 0);
     for name in ["removed", "stopped", "updated", "renamed"] {
@@ -17,23 +17,37 @@ fn a_command_that_the_store_has_not_recorded_fails() {
     // The engine of host2 is still reached, and its reports reach no majority.
     let cut = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
     shell(&hosts, 2, cut);
-    std::thread::scope(|scope| {
-        for (line, done) in [
-            ("stop stopped", "stopped"),
-            ("update --restart no updated", "updated"),
-            ("rename renamed other", "renamed"),
-        ] {
+    let stop = std::thread::scope(|scope| {
+        let run = |line: &'static str| {
             let docker = &docker;
-            scope.spawn(move || docker.run(&line.split(' ').collect::<Vec<_>>()).refused(done));
-        }
+            scope.spawn(move || docker.run(&line.split(' ').collect::<Vec<_>>()))
+        };
+        let stop = run("stop stopped");
+        let (update, rename) = (run("update --restart no updated"), run("rename renamed other"));
         // The host that is asked records a removal itself.
         docker.ok(&["rm", "-f", "removed"]);
+        update.join().unwrap().refused("updated");
+        rename.join().unwrap().refused("renamed");
+        stop.join().unwrap()
     });
-    until("the others to fail over", PATIENCE, || {
+    // If the container fails over in time, it is stopped on its new host.
+    let mut wanted = vec!["renamed", "updated"];
+    if stop.code != 0 {
+        stop.refused("stopped");
+        wanted.push("stopped");
+    }
+    let running = until("the others to fail over", PATIENCE, || {
         let running = [running_on(&hosts, 0), running_on(&hosts, 1)].concat();
-        assert!(!running.contains(&"removed".to_owned()));
-        (running.len() == 3).then_some(())
+        running
+            .iter()
+            .filter(|name| ["renamed", "updated"].contains(&name.as_str()))
+            .nth(1)?;
+        Some(running)
     });
+    assert!(
+        running.iter().all(|name| wanted.contains(&name.as_str())),
+        "{running:?} after {stop:?}"
+    );
     assert!(!hosts.berth(0, &["why", "removed"]).stdout.contains("is placed"));
 }
 

@@ -69,6 +69,7 @@ fn remember(folder: &Folder, original: &str) {
             "the next start has to find the original again"
         );
     }
+    tracing::error!(original, "{DUPLICATE}");
 }
 
 /// Whether another process answers at an address with the certificate of a host. `lease` tells this process from the others:
@@ -84,15 +85,11 @@ async fn answers_as(ways: &Ways, (id, lease): (&str, &str), address: &str, port:
     if certificate.and_then(berth_tls::common_name).as_deref() != Some(id) {
         return false;
     }
-    let is_other = match consult::<bool>(stream, crate::join::DUPLICATE, &lease, LONGEST_WAY).await {
+    match consult::<bool>(stream, crate::join::DUPLICATE, &lease, LONGEST_WAY).await {
         Ok(is_other) => is_other,
         // An older version refuses the request.
         Err(error) => error.status == 403,
-    };
-    if is_other {
-        tracing::error!(original = address, "{DUPLICATE}");
     }
-    is_other
 }
 
 /// What a duplicate logs, and responds to commands that it refuses.
