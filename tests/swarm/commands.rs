@@ -1,18 +1,40 @@
 //! A command at the cluster socket succeeds only if no move can undo it.
 
-use berth_harness::until;
+use berth_harness::{DockerCli, until};
 
 use crate::{PATIENCE, cluster, door, expect_why, running_on, shell, sleeper};
 
-const ON_HOST2: &str = "--restart unless-stopped -e constraint:node==~host2";
+/// Runs containers on the last of `count` hosts, free to move later. A soft constraint would pass over a host that is slow.
+fn run_on_last(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
+    let set_others = |availability: &str| {
+        for at in 0..count - 1 {
+            docker.ok(&[
+                "node",
+                "update",
+                "--availability",
+                availability,
+                &format!("host{at}"),
+            ]);
+        }
+    };
+    set_others("pause");
+    for name in names {
+        let line = format!("run -d --name {name} --restart unless-stopped {flags} app sleep 10000");
+        docker.ok(&line.split(' ').collect::<Vec<_>>());
+    }
+    set_others("active");
+}
 
 #[test]
 fn a_command_fails_unless_the_store_has_recorded_it() {
     let hosts = cluster(3);
     let docker = door(&hosts, 0);
-    for name in ["removed", "stopped", "updated", "renamed"] {
-        sleeper(&docker, name, ON_HOST2).ok();
-    }
+    run_on_last(
+        &docker,
+        3,
+        &["removed", "stopped", "updated", "renamed"],
+        "--stop-signal KILL",
+    );
     expect_why(&hosts, 0, "renamed", "keeps its image ready");
     // The engine of host2 is still reached, and its reports reach no majority.
     let cut = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
@@ -56,9 +78,7 @@ fn a_container_that_is_removed_during_a_drain_stays_removed() {
     let hosts = cluster(2);
     let docker = door(&hosts, 0);
     // It ignores SIGTERM, so its old host takes long to stop it.
-    let run =
-        "run -d --name web --restart always --stop-timeout 600 -e constraint:node==~host1 app sleep 10000";
-    docker.ok(&run.split(' ').collect::<Vec<_>>());
+    run_on_last(&docker, 2, &["web"], "--stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_why(&hosts, 0, "web", "which was drained");
     docker.run(&["rm", "web"]).refused("rm -f");
@@ -73,9 +93,7 @@ fn a_container_that_is_removed_during_a_drain_stays_removed() {
 fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
     let hosts = cluster(2);
     let docker = door(&hosts, 0);
-    let run =
-        "run -d --name web --restart always --stop-timeout 2 -e constraint:node==~host1 app sleep 10000";
-    docker.ok(&run.split(' ').collect::<Vec<_>>());
+    run_on_last(&docker, 2, &["web"], "--stop-timeout 2");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_why(&hosts, 0, "web", "which was drained");
     docker.ok(&["stop", "-t", "0", "web"]);
@@ -90,12 +108,7 @@ fn a_container_that_no_host_can_create_is_listed_and_removed() {
     let hosts = cluster(2);
     let docker = door(&hosts, 1);
     docker.ok(&["network", "create", "back"]);
-    sleeper(
-        &docker,
-        "web",
-        "--restart always --network back -e constraint:node==~host1",
-    )
-    .ok();
+    run_on_last(&docker, 2, &["web"], "--stop-signal KILL --network back");
     hosts.docker(0)[0].ok(&["network", "create", "back"]);
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     crate::expect_listed(&docker, &["-a"], &["web", "tries again"]);
