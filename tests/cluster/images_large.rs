@@ -28,7 +28,7 @@ pub(crate) fn put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Res
 }
 
 /// How many images a member has saved.
-fn saved(cluster: &Cluster, at: usize) -> usize {
+pub(crate) fn saved(cluster: &Cluster, at: usize) -> usize {
     let page = cluster.ask(at, "GET", "/metrics", "").unwrap().text();
     let count = page
         .lines()
@@ -90,7 +90,8 @@ pub(crate) fn look_on(
     stop: &AtomicBool,
 ) -> (usize, Vec<(String, String)>) {
     let (mut as_expected, mut others) = (0, Vec::new());
-    while !stop.load(Ordering::Relaxed) {
+    // A term only grows, so no election is missed between two polls.
+    until("the end of the test", 3 * INSTALLED, || {
         for told in clients.iter().filter_map(|client| reign(*client)) {
             if told == *expected {
                 as_expected += 1;
@@ -98,7 +99,8 @@ pub(crate) fn look_on(
                 others.push(told);
             }
         }
-    }
+        stop.load(Ordering::Relaxed).then_some(())
+    });
     (as_expected, others)
 }
 

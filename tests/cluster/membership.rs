@@ -136,8 +136,7 @@ fn a_member_joins_by_an_image_when_the_log_was_cut() {
     }
     // A lone member keeps nothing of the log behind an image.
     until("an image", Duration::from_secs(30), || {
-        let images = cluster.members()[0].data.join("snapshots");
-        std::fs::read_dir(images).ok()?.next().map(drop)
+        (crate::images_large::saved(&cluster, 0) > 0).then_some(())
     });
     let at = cluster.join(&scratch, 0);
     cluster.wait_healthy(at);

@@ -102,8 +102,11 @@ fn debians_etcdctl_and_ours_add_move_and_remove_members_with_the_same_words() {
         assert_eq!(settings["ETCD_INITIAL_CLUSTER_STATE"], "existing");
         let unstarted = format!("{id}[unstarted]: peerURLs={peer}");
         for ctl in [&real, &ours] {
-            let listed = ctl.ok(&["member", "list"]);
-            assert!(listed.lines().any(|line| line == unstarted), "{listed}");
+            // The client may ask a member that has not applied the change yet.
+            until(&unstarted, Duration::from_secs(30), || {
+                let listed = ctl.ok(&["member", "list"]);
+                listed.lines().any(|line| line == unstarted).then_some(())
+            });
         }
         let process = start_named(&scratch, &etcd, &peer, &settings);
         until("a started member", LIMIT, || {

@@ -108,6 +108,7 @@ impl Watchman {
         let (going_on, end) = channel();
         let asked = Arc::clone(&questions);
         let thread = std::thread::spawn(move || {
+            fastrand::seed(berth_harness::seed(1));
             let mut seen = Seen::default();
             while end.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                 let questions = asked.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -267,7 +267,8 @@ fn wrapper(bench: &Bench) {
 fn check(name: &str) {
     // The ports and subnets of the cases are nobody else's in a network of their own.
     own_network();
-    let bench = Bench::new();
+    // The transcripts have the messages of Debian's client.
+    let bench = Bench::start(&[], |clients| clients.into_iter().next_back().unwrap());
     wrapper(&bench);
     // Berth's own, which is there from the start.
     bench.docker.run(&["rmi", "berth/hello"]);

@@ -289,7 +289,7 @@ fn ways_out_through_exec_are_closed() {
 /// when they start is how they read.
 #[test]
 fn a_client_without_an_upgrade_finds_the_end_and_its_own_framing() {
-    let bench = Bench::start(&[], |clients| clients.into_iter().next_back().unwrap());
+    let bench = Bench::start(&[], |clients| clients.into_iter().next().unwrap());
     running(&bench, "box", &[]);
     let socket = bench.engine.socket();
     let json = [("Content-Type", "application/json")];

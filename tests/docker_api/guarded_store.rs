@@ -36,7 +36,7 @@ fn the_engine_registers_under_its_user() {
         run(words).ok();
     }
     let bench = Bench::start(&["--store", &url, "--store-username", "engine:pw"], |clients| {
-        clients.into_iter().next_back().unwrap()
+        clients.into_iter().next().unwrap()
     });
     bench
         .docker

@@ -280,6 +280,7 @@ fn whatever_the_engine_was_doing_when_killed_is_whole_or_gone() {
     let line = ["run", "-d", "--name", "counter", "app", "sh", "-c", counting];
     bench.docker.ok(&line);
     let times = rehearse(&api);
+    fastrand::seed(berth_harness::seed(1));
     let mut seen = std::collections::BTreeMap::new();
     for round in 0..rounds() {
         // Each step in its turn, at some moment of it or a little later.

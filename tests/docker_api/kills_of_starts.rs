@@ -260,6 +260,7 @@ fn a_start_is_whole_or_nothing_at_whichever_step_the_engine_is_killed() {
     let mut reached: BTreeMap<Step, usize> = BTreeMap::new();
     let (begun, mut round) = (Instant::now(), 0);
     let rounds = rounds(ROUNDS, ROUNDS_IN_FULL);
+    fastrand::seed(berth_harness::seed(1));
     for (place, step) in Step::ALL.into_iter().enumerate() {
         for turn in 0..rounds + MORE_ROUNDS {
             if turn >= rounds && reached.contains_key(&step) {

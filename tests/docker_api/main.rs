@@ -128,7 +128,7 @@ impl Bench {
         }
     }
 
-    /// One with the first client (Debian's).
+    /// One with the first client.
     fn new() -> Self {
         Self::start(&[], |clients| clients.into_iter().next().unwrap())
     }

@@ -65,7 +65,7 @@ fn berth_and_docker_ask_for_the_same_containers() {
         return;
     }
     // The newest client: the older one does not know all flags.
-    let bench = Bench::start(&[], |clients| clients.into_iter().next_back().unwrap());
+    let bench = Bench::start(&[], |clients| clients.into_iter().next().unwrap());
     let dir = bench.scratch.join("files");
     fs::create_dir(&dir).unwrap();
     for (name, text) in [

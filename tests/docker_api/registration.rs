@@ -70,7 +70,7 @@ pub(crate) fn start(scratch: &Scratch) -> (Store, Bench) {
 pub(crate) fn join(store: &Store, extra: &[&str]) -> Bench {
     let url = store.url();
     let flags = [&["--store", &url, "--ttl", TTL], extra].concat();
-    Bench::start(&flags, |clients| clients.into_iter().next_back().unwrap())
+    Bench::start(&flags, |clients| clients.into_iter().next().unwrap())
 }
 
 /// The last parts of all keys below the service, with their values.

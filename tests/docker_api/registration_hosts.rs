@@ -49,7 +49,7 @@ impl World {
                 let flags = ["--store", &store.url(), "--ttl", "3"];
                 let engine = Engine::start_on(&berth(), &own, &subnet, &flags);
                 Bench::of(own, Daemon::Berth(engine), |clients| {
-                    clients.into_iter().next_back().unwrap()
+                    clients.into_iter().next().unwrap()
                 })
             })
         };

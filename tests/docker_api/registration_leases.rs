@@ -68,7 +68,7 @@ fn etcd_has_keys_that_live_by_themselves() {
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
     let mut bench = Bench::start(&["--store", &url, "--ttl", "3"], |clients| {
-        clients.into_iter().next_back().unwrap()
+        clients.into_iter().next().unwrap()
     });
     let get = |path: &str| -> Option<Value> {
         let answer = request(etcd.address(), "GET", &format!("/v2/keys{path}"), &[], b"").ok()?;

@@ -13,6 +13,7 @@ mod reference;
 mod rights;
 mod views;
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -33,8 +34,12 @@ fn berth() -> Berth {
 fn probe() -> &'static Path {
     static PLACE: OnceLock<PathBuf> = OnceLock::new();
     PLACE.get_or_init(|| {
-        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("probe");
-        // Another run may be executing the one that is there.
+        let mut source = DefaultHasher::new();
+        include_str!("probe.c").hash(&mut source);
+        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("probe-{:x}", source.finish()));
+        if program.exists() {
+            return program;
+        }
         let fresh = program.with_extension(std::process::id().to_string());
         let mut compiler = Command::new("cc");
         compiler
@@ -43,7 +48,9 @@ fn probe() -> &'static Path {
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/runtime/probe.c"));
         let finished = run(&mut compiler, PATIENCE);
         assert_eq!(finished.code, 0, "{}", finished.stderr);
-        std::fs::rename(&fresh, &program).unwrap();
+        // It is never replaced: another test may be about to mount it.
+        drop(std::fs::hard_link(&fresh, &program));
+        std::fs::remove_file(&fresh).unwrap();
         program
     })
 }

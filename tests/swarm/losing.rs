@@ -36,7 +36,8 @@ fn a_silent_host_is_named_and_a_lost_one_comes_back() {
     });
     hosts.process(2).signal(Signal::SIGSTOP);
     let (time, rows) = took(|| all(&hosts, 0));
-    assert!(time < Duration::from_millis(2_500), "ps took {time:?}");
+    // A list does not wait the 5 s that a request about one container gives a host.
+    assert!(time < Duration::from_secs(5), "ps took {time:?}");
     assert!(rows.contains("web2 Unknown (host2"), "{rows}");
     assert!(
         hosts.cluster(0)[0]

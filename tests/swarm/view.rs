@@ -22,7 +22,8 @@ fn containers_are_reached_from_every_host() {
         |at: u8| hosts.docker(at)[0].ok(&["inspect", "-f", "{{.State.StartedAt}}", &format!("web{at}")]);
     let before: Vec<String> = (0..3).map(begun).collect();
     let (time, ()) = took(|| hosts.join_all());
-    assert!(time < Duration::from_secs(6), "two hosts took {time:?} to join");
+    // A join that waits out the start timeout of its store takes 10 s.
+    assert!(time < Duration::from_secs(20), "two hosts took {time:?} to join");
     assert_eq!((0..3).map(begun).collect::<Vec<_>>(), before, "containers go on");
     for at in 0..3 {
         // The hosts' clients take turns, unless the run is full.

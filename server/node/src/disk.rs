@@ -78,8 +78,11 @@ struct Options {
 
 impl Default for Options {
     fn default() -> Options {
+        // A hidden setting for tests, which start a thousand stores.
+        let hidden = std::env::var("BERTH_TEST_SEGMENT_BYTES").ok();
+        let hidden = hidden.and_then(|bytes| bytes.parse::<u64>().ok());
         Options {
-            segment_bytes: SEGMENT_BYTES,
+            segment_bytes: hidden.map_or(SEGMENT_BYTES, |bytes| bytes.clamp(1 << 20, SEGMENT_BYTES)),
             reserve_bytes: RESERVE_BYTES,
             room_wait: ROOM_WAIT,
         }

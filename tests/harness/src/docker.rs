@@ -59,7 +59,8 @@ impl DockerCli {
     }
 }
 
-/// Every docker client on this machine, one for each version: Debian's, and a newer one if the PATH has it.
+/// Every docker client on this machine, one for each version: one from the PATH if that has another than Debian's, which
+/// comes last.
 ///
 /// # Panics
 /// When there is none at all.
@@ -101,6 +102,8 @@ fn programs() -> Vec<(PathBuf, String)> {
             found.push((program, version.to_owned()));
         }
     }
+    // Most tests take the first. Docker 28 starts in 23 ms and Debian's 20.10 in 38, and a run starts 6,000 clients.
+    found.reverse();
     found
 }
 

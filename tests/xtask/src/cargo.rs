@@ -1,7 +1,9 @@
-//! Calls of cargo, told of and timed.
+//! Calls of cargo, logged and timed.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsStr;
+use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -50,34 +52,45 @@ pub(crate) fn built(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     artifacts(arguments, command(arguments))
 }
 
-/// The same of a command that has its arguments already; `arguments` are told to people.
-pub(crate) fn artifacts(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
-    build
-        .arg("--message-format=json-render-diagnostics")
-        .stdout(Stdio::piped());
-    let said = timed(arguments, &mut build)?;
-    let messages = said.split(|byte| *byte == b'\n');
-    Ok(messages
-        .filter_map(|message| serde_json::from_slice(message).ok())
-        .collect())
+/// The same through `tests/rustc.sh`, which also lints.
+pub(crate) fn built_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+    let mut build = command(arguments);
+    build.env("RUSTC_WORKSPACE_WRAPPER", root().join("tests/rustc.sh"));
+    artifacts(arguments, build)
 }
 
-/// Runs cargo to its end; gives what it said, where that was asked for.
-fn timed(arguments: &[&str], command: &mut Command) -> anyhow::Result<Vec<u8>> {
+/// The same of a command that has its arguments already; `arguments` are for the log.
+pub(crate) fn artifacts(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
+    build.arg("--message-format=json").stdout(Stdio::piped());
+    timed(arguments, &mut build)
+}
+
+/// Reads cargo's messages, and prints each diagnostic once: a crate and its unit tests have the same ones.
+fn read_messages(output: impl Read) -> Vec<Value> {
+    let mut printed = BTreeSet::new();
+    let lines = BufReader::new(output).lines().map_while(Result::ok);
+    let messages = lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok());
+    let print = |message: &Value| {
+        if let Some(text) = message["message"]["rendered"].as_str()
+            && printed.insert(text.to_owned())
+        {
+            eprint!("{text}");
+        }
+    };
+    messages.inspect(print).collect()
+}
+
+/// Runs cargo to its end, and returns its messages if they were asked for.
+fn timed(arguments: &[&str], command: &mut Command) -> anyhow::Result<Vec<Value>> {
     let line = format!("cargo {}", arguments.join(" "));
     println!("\n== {line}");
     let started = Instant::now();
-    let output = command
-        .spawn()
-        .and_then(std::process::Child::wait_with_output)
-        .with_context(|| format!("could not run {line}"))?;
-    println!(
-        "== {line}: {} after {} s",
-        output.status,
-        started.elapsed().as_secs()
-    );
-    if !output.status.success() {
+    let mut cargo = command.spawn().with_context(|| format!("could not run {line}"))?;
+    let messages = cargo.stdout.take().map(read_messages).unwrap_or_default();
+    let status = cargo.wait()?;
+    println!("== {line}: {status} after {} s", started.elapsed().as_secs());
+    if !status.success() {
         bail!("{line} failed");
     }
-    Ok(output.stdout)
+    Ok(messages)
 }

@@ -75,25 +75,17 @@ fn is_full_run() -> bool {
     env::var_os(FULL).is_some_and(|value| value == "1")
 }
 
-fn lint() -> anyhow::Result<()> {
-    cargo::run(&["fmt", "--all", "--check"])?;
-    let targets = [
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--profile",
-        suite::PROFILE,
-    ];
-    cargo::run(&[&targets[..], &["--", "-D", "warnings"]].concat())
+fn check_format() -> anyhow::Result<()> {
+    cargo::run(&["fmt", "--all", "--check"])
 }
 
 fn check() -> anyhow::Result<()> {
-    lint()?;
+    check_format()?;
     suite::run(&Selection::Quick)
 }
 
 fn test() -> anyhow::Result<()> {
-    lint()?;
+    check_format()?;
     // rustdoc takes two minutes.
     if is_full_run() {
         document()?;

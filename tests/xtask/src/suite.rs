@@ -33,7 +33,7 @@ pub(crate) enum Selection {
     Named(Vec<String>),
 }
 
-/// Builds the test programs and runs the selected tests.
+/// Builds and lints the test programs, and runs the selected tests.
 pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
@@ -45,7 +45,8 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     } else {
         packages::FOR_TESTS
     })?;
-    let (setup, tests) = select(catalog::build()?, selection)?;
+    let denies_warnings = !matches!(selection, Selection::Named(_));
+    let (setup, tests) = select(catalog::build(denies_warnings)?, selection)?;
     // `TARGET/PROFILE/deps/PROGRAM`, wherever the target folder is.
     let target = tests
         .first()

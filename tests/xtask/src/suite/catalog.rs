@@ -99,8 +99,13 @@ impl Test {
 }
 
 /// All tests of the workspace. Every selection builds the same programs, so that they share their artifacts.
-pub(super) fn build() -> anyhow::Result<Vec<Test>> {
-    let messages = cargo::built(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
+pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
+    let messages = cargo::built_with_lints(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
+    // Cargo repeats the warnings of crates that it need not compile again.
+    let has_warnings = messages
+        .iter()
+        .any(|message| message["message"]["level"] == "warning");
+    ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");
     let mut tests = Vec::new();
     for program in messages.iter().filter_map(Program::of) {
         tests.extend(program.list().context("cannot list tests")?);

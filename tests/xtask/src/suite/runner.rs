@@ -18,13 +18,15 @@ use super::catalog::Test;
 use super::load::Load;
 use super::report::{Finished, Outcome, Report};
 use super::sandbox;
-use super::schedule::{Group, Queue};
+use super::schedule::{self, Group, Queue};
 
 /// A test that takes longer hangs, and is killed.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
 /// How long processes may take to end after the last test.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each store that starts fills two log segments with zeros, 16 MiB each by default.
+const SEGMENT_BYTES: u64 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the tests of one run share.
@@ -114,9 +116,12 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
     let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = test.command();
     command.env("BERTH_TEST_CACHE", &shared.cache);
-    // The suite of escapes from containers attacks the copy that an engine makes by default.
-    if test.program.name != "runtime" {
+    if !schedule::keeps_defaults(test) {
         command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
+        if !crate::is_full_run() {
+            command.env("BERTH_TEST_SEGMENT_BYTES", SEGMENT_BYTES.to_string());
+            command.env("TMPDIR", sandbox::MEMORY_DIRECTORY);
+        }
     }
     command.stdout(output.try_clone()?).stderr(output);
     let child = sandbox::spawn(&mut command).with_context(|| format!("cannot start {name}"))?;

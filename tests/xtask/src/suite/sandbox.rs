@@ -18,6 +18,8 @@ const NONE: Option<&str> = None;
 const CGROUPS: &str = "/sys/fs/cgroup";
 /// Where `ip netns` keeps its names.
 const NAMED_NETWORKS: &str = "/run/netns";
+/// Each test has an empty tmpfs here. The directory exists on every Debian, and nothing that a test runs looks into it.
+pub(super) const MEMORY_DIRECTORY: &str = "/run/lock";
 
 /// Without an address other than 127.0.0.1, the C library resolves no names to IPv4 addresses.
 const LOOPBACK: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
@@ -53,6 +55,7 @@ pub(super) fn with_servers<T: Send>(
     work: impl FnOnce() -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {
     fs::create_dir_all(NAMED_NETWORKS)?;
+    fs::create_dir_all(MEMORY_DIRECTORY)?;
     isolated(CloneFlags::empty(), || {
         servers::overlay(folder)?;
         work()
@@ -73,13 +76,9 @@ pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
         nix::mount::umount2("/sys", nix::mount::MntFlags::MNT_DETACH)?;
         mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), NONE)?;
         mount(Some(NAMED_NETWORKS), CGROUPS, NONE, MsFlags::MS_MOVE, NONE)?;
-        mount(
-            Some("tmpfs"),
-            NAMED_NETWORKS,
-            Some("tmpfs"),
-            MsFlags::empty(),
-            NONE,
-        )?;
+        for directory in [NAMED_NETWORKS, MEMORY_DIRECTORY] {
+            mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), NONE)?;
+        }
         let mut ip = Command::new("/sbin/ip")
             .args(["-batch", "-"])
             .stdin(Stdio::piped())

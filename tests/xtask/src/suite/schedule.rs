@@ -51,10 +51,15 @@ pub(super) fn is_quick(test: &Test) -> bool {
     position("quick", test).is_some()
 }
 
+/// Whether a test runs on the machine's disk, and without hidden settings.
+pub(super) fn keeps_defaults(test: &Test) -> bool {
+    position("defaults", test).is_some()
+}
+
 /// A rule that matches nothing is about a test that was renamed.
 pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();
-    for (line, prefix) in ["election", "waiting", "heavy", "quick"]
+    for (line, prefix) in ["election", "waiting", "heavy", "defaults", "quick"]
         .into_iter()
         .flat_map(section)
     {

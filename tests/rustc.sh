@@ -1,0 +1,25 @@
+#!/bin/sh
+# How `cargo xtask check` and `test` compile the workspace's crates (docs/adr/0023-one-process-for-each-test.md).
+# Cargo calls it with rustc and its arguments.
+rustc=$1
+shift
+line=" $* "
+
+# One unit of code generation has no duplicates of inlined functions. Without symbols the binary has half the size, and
+# tests copy and hash it. Incremental builds keep both their units and their backtraces.
+case $line in
+*" incremental="*) ;;
+*" --crate-type bin "*) set -- "$@" -C codegen-units=1 -C strip=symbols ;;
+*) set -- "$@" -C codegen-units=1 ;;
+esac
+
+# A crate's unit tests contain all of its code, so clippy lints the crate while it compiles them.
+case $line in
+*" --test "*)
+    # Optimizing a simulator's crates a second time, for their unit tests, takes longer than those tests.
+    case $line in *"/src/lib.rs "*) set -- "$@" -C opt-level=0 ;; esac
+    exec clippy-driver "$rustc" "$@"
+    ;;
+*" --cfg test "* | *" --crate-name build_script_"*) exec clippy-driver "$rustc" "$@" ;;
+*) exec "$rustc" "$@" ;;
+esac
