@@ -9,8 +9,9 @@ use crate::{expect_none, files, read};
 const LEVELS: [&str; 4] = ["model", "host", "service", "builder"];
 
 /// Crates whose modules know each other in one direction only, and how many names make a module there.
-const WITHOUT_CIRCLES: [(&str, usize); 5] = [
+const WITHOUT_CIRCLES: [(&str, usize); 6] = [
     ("client/cli", 1),
+    ("runtime/cluster/src", 1),
     ("runtime/engine/src", 2),
     ("runtime/buildkit/src", 1),
     ("runtime/docker-api/src", 1),

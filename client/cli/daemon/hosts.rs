@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cluster::{Advertised, Cluster, ClusterSettings, StoreHalf, StoreRole, SwarmAnswer};
+use berth_cluster::{Advertised, Api, Cluster, ClusterSettings, StoreHalf, StoreRole};
 use berth_docker_api::{ApiConfig, Hosts, HostsAnswer};
 use berth_engine::{StartGate, Verdict};
 use berth_node::{HostPage, HostPages};
@@ -50,7 +50,7 @@ impl HostStore {
             Some(own) if berth_cluster::is_duplicate(&args.data_dir, own).await => (StoreRole::Nothing, true),
             Some(own) => (berth_cluster::role_of(&args.data_dir, own, &odd_voters), false),
         };
-        let door = (
+        let socket = (
             api.socket.with_file_name(berth_wire::cluster::SOCKET),
             api.socket_group.clone(),
         );
@@ -59,7 +59,7 @@ impl HostStore {
         let half = Arc::new(ProcessStore::new(
             args.store.clone(),
             store_dir.clone(),
-            door,
+            socket,
             shown,
         ));
         half.begin(role).await?;
@@ -93,7 +93,10 @@ impl HostStore {
 
     /// Answers docker's words for a cluster.
     pub(crate) fn api(&self) -> Arc<dyn Hosts> {
-        Arc::new(ClusterApi(Arc::clone(&self.cluster)))
+        Arc::new(ClusterApi(
+            Arc::clone(&self.cluster),
+            Api::new(Arc::clone(&self.cluster)),
+        ))
     }
 
     /// How containers are registered; none without a cluster.
@@ -103,7 +106,7 @@ impl HostStore {
 
     /// Holds containers back that may have moved while the engine was down.
     pub(crate) fn gate(&self) -> Arc<dyn StartGate> {
-        Arc::new(ClusterApi(Arc::clone(&self.cluster)))
+        Arc::new(Gate(Arc::clone(&self.cluster)))
     }
 
     /// The engine is about to end.
@@ -145,9 +148,9 @@ impl HostPages for Pages {
 }
 
 #[derive(Debug)]
-struct ClusterApi(Arc<Cluster>);
+struct Gate(Arc<Cluster>);
 
-impl StartGate for ClusterApi {
+impl StartGate for Gate {
     fn hold(&self, id: &str) -> Option<Verdict> {
         self.0.hold(id).map(|verdict| Box::pin(verdict) as Verdict)
     }
@@ -165,6 +168,9 @@ impl StartGate for ClusterApi {
     }
 }
 
+#[derive(Debug)]
+struct ClusterApi(Arc<Cluster>, Api);
+
 impl Hosts for ClusterApi {
     fn answer<'a>(
         &'a self,
@@ -173,23 +179,11 @@ impl Hosts for ClusterApi {
         query: &'a str,
         body: &'a [u8],
     ) -> HostsAnswer<'a> {
-        let (cluster, method, query, body) = (
-            Arc::clone(&self.0),
-            method.to_owned(),
-            query.to_owned(),
-            body.to_vec(),
-        );
+        let (api, method, query, body) = (self.1.clone(), method.to_owned(), query.to_owned(), body.to_vec());
         let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
         // A client that is interrupted must not leave a join or a leave half done.
-        let task = tokio::spawn(async move {
-            let path: Vec<&str> = path.iter().map(String::as_str).collect();
-            cluster.answer(&method, &path, &query, &body).await
-        });
-        Box::pin(async move {
-            task.await
-                .ok()?
-                .map(|SwarmAnswer { status, document }| (status, document))
-        })
+        let task = tokio::spawn(async move { api.handle(&method, &path, &query, body).await });
+        Box::pin(async move { task.await.ok()? })
     }
 
     fn own_id(&self) -> Option<String> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cluster::{Advertised, MemberSettings, Refusal, StoreHalf, StoreRole, Working};
+use berth_cluster::{Advertised, ClusterError, MemberSettings, StoreHalf, StoreRole, Working};
 use berth_node::{HostPages, HostsSettings, InitialCluster, Node, NodeConfig, TlsSettings};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
@@ -35,7 +35,7 @@ pub(crate) struct ProcessStore {
     addresses: StdMutex<Vec<SocketAddr>>,
     announcing: OnceLock<Arc<Announcing>>,
     /// The cluster's own socket, and the group that may use it.
-    door: (PathBuf, Option<String>),
+    socket: (PathBuf, Option<String>),
     pages: Arc<dyn HostPages>,
 }
 
@@ -43,7 +43,7 @@ impl ProcessStore {
     pub(crate) fn new(
         flags: StoreFlags,
         data_dir: PathBuf,
-        door: (PathBuf, Option<String>),
+        socket: (PathBuf, Option<String>),
         pages: Arc<dyn HostPages>,
     ) -> Self {
         Self {
@@ -53,7 +53,7 @@ impl ProcessStore {
             node: Mutex::default(),
             addresses: StdMutex::default(),
             announcing: OnceLock::new(),
-            door,
+            socket,
             pages,
         }
     }
@@ -206,8 +206,8 @@ async fn start(config: NodeConfig) -> anyhow::Result<Node> {
     Ok(node)
 }
 
-fn refused(error: anyhow::Error) -> Refusal {
-    Refusal::unavailable(format!("{error:#}"))
+fn refused(error: anyhow::Error) -> ClusterError {
+    ClusterError::unavailable(format!("{error:#}"))
 }
 
 impl StoreHalf for ProcessStore {
@@ -217,7 +217,7 @@ impl StoreHalf for ProcessStore {
         Box::pin(std::future::ready(exchanged.map_err(refused)))
     }
 
-    fn retire_saved_store(&self) -> Result<(), Refusal> {
+    fn retire_saved_store(&self) -> Result<(), ClusterError> {
         self.directories.retire_saved().map_err(refused)
     }
 
@@ -249,8 +249,8 @@ impl StoreHalf for ProcessStore {
         })
     }
 
-    fn open_door(&self) -> Working<'_, UnixListener> {
-        let (path, group) = &self.door;
+    fn open_socket(&self) -> Working<'_, UnixListener> {
+        let (path, group) = &self.socket;
         Box::pin(async move {
             let opened = berth_docker_api::bind_socket(path, group.as_deref()).await;
             opened.map_err(|error| refused(error.into()))

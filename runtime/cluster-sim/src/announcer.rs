@@ -1,10 +1,10 @@
 //! The announcer of a host: it registers the cluster's containers that run there, on a lease of its own.
 
-use berth_scheduler::{Place, fence, is_superseded, keys};
+use berth_scheduler::{Placement, fence, is_superseded, keys};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 
 use crate::keyspace::SERVICES;
-use crate::network::{Answer, Body, Purpose};
+use crate::network::{Body, Purpose, Response};
 use crate::process::{plainly, set_for};
 use crate::world::{Wake, World};
 
@@ -13,7 +13,7 @@ const LEASE: u64 = 30;
 /// Milliseconds between two renewals.
 const RENEWAL: u64 = 10_000;
 /// Milliseconds for which it waits after a refusal.
-const PAUSE: u64 = 500;
+const RETRY_INTERVAL: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
@@ -57,17 +57,17 @@ impl World {
         self.send(host, Purpose::AnnouncerRenewal, body);
     }
 
-    pub(crate) fn hear_as_announcer(&mut self, host: usize, purpose: &Purpose, answer: Answer) {
+    pub(crate) fn receive_as_announcer(&mut self, host: usize, purpose: &Purpose, response: Response) {
         if *purpose == Purpose::AnnouncerRenewal {
-            if answer == Answer::Refused {
+            if response == Response::Rejected {
                 self.take_announcer_lease(host);
             }
             return;
         }
         self.process(host).announcer.open -= 1;
-        if !matches!(answer, Answer::Applied(..)) {
-            self.process(host).announcer.paused_until = self.now + PAUSE;
-            self.look_after(host, PAUSE);
+        if !matches!(response, Response::Applied(..)) {
+            self.process(host).announcer.paused_until = self.now + RETRY_INTERVAL;
+            self.reconsider_after(host, RETRY_INTERVAL);
             self.check_announcer_lease(host);
         }
         self.announce(host);
@@ -82,16 +82,16 @@ impl World {
         }
         let name = &machine.document.id;
         let wanted = |id: &String| {
-            let copy = machine
+            let instance = machine
                 .local
-                .copies
+                .instances
                 .get(id)
                 .filter(|_| machine.running.contains(id))?;
-            let place = Place {
+            let placement = Placement {
                 host: name.clone(),
-                generation: copy.generation,
+                generation: instance.generation,
             };
-            (!is_superseded(&process.state, id, &place)).then_some(place)
+            (!is_superseded(&process.state, id, &placement)).then_some(placement)
         };
         let registered = self.keyspace.registered_by.get(name).into_iter().flatten();
         let mut transactions = Vec::new();
@@ -99,13 +99,13 @@ impl World {
             .filter(|id| !machine.running.contains(*id))
             .chain(&machine.running)
         {
-            let place = wanted(id);
+            let placement = wanted(id);
             let stored = self
                 .keyspace
                 .registered
                 .get(id)
-                .and_then(|copies| copies.get(name));
-            if stored == place.as_ref().map(|place| &place.generation) {
+                .and_then(|instances| instances.get(name));
+            if stored == placement.as_ref().map(|placement| &placement.generation) {
                 continue;
             }
             let key = format!("{SERVICES}{id}/{name}");
@@ -114,9 +114,9 @@ impl World {
                 prev_value: Some(process.lease.clone()),
                 ..Condition::default()
             }];
-            conditions.extend(place.as_ref().map(|place| fence(id, place)));
-            let writes = vec![match place {
-                Some(place) => hang(key, place.generation.to_string(), host),
+            conditions.extend(placement.as_ref().map(|placement| fence(id, placement)));
+            let writes = vec![match placement {
+                Some(placement) => hang(key, placement.generation.to_string(), host),
                 None => Write::delete(key),
             }];
             transactions.push(Transaction { conditions, writes });

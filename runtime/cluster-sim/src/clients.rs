@@ -17,7 +17,7 @@ const PATIENCE: u64 = 5_000;
 
 /// What a client has asked for, and what it may expect by now.
 #[derive(Debug, Default)]
-pub(crate) struct Wish {
+pub(crate) struct Expectation {
     pub(crate) restarts: bool,
     /// It must never run twice.
     pub(crate) is_single: bool,
@@ -53,15 +53,15 @@ impl World {
     }
 
     pub(crate) fn load(&mut self) {
-        let is_first = self.wishes.is_empty();
-        if is_first && self.climate.has_backups {
+        let is_first = self.expectations.is_empty();
+        if is_first && self.conditions.has_backups {
             let delay = self.rng.u64(..1_000);
             self.after(delay, Event::Backup);
         }
         let actions = if is_first {
-            self.climate.first_containers
+            self.conditions.first_containers
         } else {
-            self.climate.burst
+            self.conditions.burst
         };
         for _ in 0..actions {
             let Some(host) = self.some_host() else {
@@ -72,22 +72,22 @@ impl World {
                 _ if is_first => self.ask(host, &state, false),
                 0..45 => self.ask(host, &state, false),
                 45..70 => self.end_one(host, &state),
-                70..90 if self.climate.has_operator => self.set_availability(host, &state),
-                90.. if self.climate.has_operator => self.order_move(host, &state),
+                70..90 if self.conditions.has_operator => self.set_availability(host, &state),
+                90.. if self.conditions.has_operator => self.order_move(host, &state),
                 _ => {}
             }
         }
         if let Some(host) = self.some_host().filter(|_| is_first) {
             let state = Rc::clone(&self.process(host).state);
-            (0..self.climate.large_group).for_each(|_| self.ask(host, &state, true));
+            (0..self.conditions.large_group).for_each(|_| self.ask(host, &state, true));
         }
-        let longest = if self.percent(self.climate.haste) {
+        let longest = if self.percent(self.conditions.haste) {
             60
         } else {
             4_000
         };
         let delay = self.rng.u64(1..longest);
-        if self.now + delay < self.climate.calm_at {
+        if self.now + delay < self.conditions.calm_at {
             self.after(delay, Event::Load);
         }
     }
@@ -101,14 +101,14 @@ impl World {
     }
 
     fn ask(&mut self, host: usize, state: &State, is_of_large_group: bool) {
-        let number = self.wishes.len();
+        let number = self.expectations.len();
         let id = format!("c{number}");
-        let mut wish = Wish {
+        let mut expectation = Expectation {
             restarts: self.percent(80),
             is_single: number % 3 == 1,
             asked: host,
             since: self.now,
-            ..Wish::default()
+            ..Expectation::default()
         };
         let name = if self.percent(12) {
             self.rng.usize(..=number)
@@ -126,30 +126,30 @@ impl World {
         if is_of_large_group {
             tie(&mut request, state, Tie::Network("large".to_owned()));
         } else {
-            self.draw_needs(&mut request, &mut wish);
-            self.draw_ties(&mut request, &mut wish, state);
+            self.draw_requirements(&mut request, &mut expectation);
+            self.draw_ties(&mut request, &mut expectation, state);
         }
-        self.tell(
+        self.record(
             "requests",
             format_args!(
-                "{id} {} {:?} {:?} {wish:?}",
-                request.name, request.needs, request.pins
+                "{id} {} {:?} {:?} {expectation:?}",
+                request.name, request.requirements, request.pins
             ),
         );
-        self.wishes.insert(id.clone(), wish);
+        self.expectations.insert(id.clone(), expectation);
         self.write(host, Purpose::Other, submit(&id, &request));
         self.after(100, Event::Poll(id));
     }
 
-    fn draw_needs(&mut self, request: &mut Request, wish: &mut Wish) {
-        let reserved = &mut request.needs.reserved;
+    fn draw_requirements(&mut self, request: &mut Request, expectation: &mut Expectation) {
+        let reserved = &mut request.requirements.reserved;
         reserved.memory = [0, 0, 1, 2][self.rng.usize(..4)] * GIB;
         reserved.nano_cpus = [0, 0, 0, 1_500_000_000][self.rng.usize(..4)];
         if self.percent(25) {
             reserved.ports.insert(format!("{}/tcp", self.rng.u32(80..82)));
         }
         match self.rng.u32(..20) {
-            0..3 => wish.disk = Some(["ssd", "hdd"][self.rng.usize(..2)]),
+            0..3 => expectation.disk = Some(["ssd", "hdd"][self.rng.usize(..2)]),
             3 => request.constraints.push(rule("disk==~ssd")),
             4 => request.affinities.push(rule("container==n0")),
             5 => request.reschedule = Reschedule::Always,
@@ -158,11 +158,11 @@ impl World {
         }
         request
             .constraints
-            .extend(wish.disk.map(|disk| rule(&format!("disk=={disk}"))));
+            .extend(expectation.disk.map(|disk| rule(&format!("disk=={disk}"))));
     }
 
-    fn draw_ties(&mut self, request: &mut Request, wish: &mut Wish, state: &State) {
-        let networks = if self.climate.is_large { 60 } else { 2 };
+    fn draw_ties(&mut self, request: &mut Request, expectation: &mut Expectation, state: &State) {
+        let networks = if self.conditions.is_large { 60 } else { 2 };
         let kind = self.rng.u32(..20);
         if kind < 6 {
             tie(
@@ -171,48 +171,48 @@ impl World {
                 Tie::Network(format!("net{}", self.rng.u32(..networks))),
             );
         } else if kind < 8 {
-            let id = format!("c{}", self.rng.usize(..=self.wishes.len()));
-            let is_made = state.containers.get(&id).is_some_and(|one| one.is_settled());
-            if is_made && !self.wishes[&id].is_apart {
+            let id = format!("c{}", self.rng.usize(..=self.expectations.len()));
+            let is_created = state.containers.get(&id).is_some_and(|one| one.is_settled());
+            if is_created && !self.expectations[&id].is_apart {
                 tie(request, state, Tie::Container(id));
             }
         } else if kind < 10 {
-            wish.is_apart = true;
+            expectation.is_apart = true;
             request.create = serde_json::json!({"Labels": {"apart": "yes"}});
             request.affinities.push(rule("apart!=yes"));
         }
         if self.percent(8) {
-            request.needs.bound = Some("volume data".to_owned());
+            request.requirements.bound = Some("volume data".to_owned());
         }
     }
 
     /// The client of `docker run` waits until its container is made, and starts it.
     pub(crate) fn poll(&mut self, id: &str) {
-        let (state, wish) = (Rc::clone(&self.keyspace.head), &self.wishes[id]);
-        let (asked, waited) = (wish.asked, self.now - wish.since);
+        let (state, expectation) = (Rc::clone(&self.keyspace.head), &self.expectations[id]);
+        let (asked, waited) = (expectation.asked, self.now - expectation.since);
         let made = state.containers.get(id).filter(|one| one.is_settled());
         if let Some(host) = made.and_then(|one| one.host()).map(number_of) {
-            if self.is_up(host) && !self.wishes[id].is_stopped && self.start(host, id) {
-                self.tell("starts", id);
-                self.look_after(host, 1);
+            if self.is_up(host) && !self.expectations[id].is_stopped && self.start(host, id) {
+                self.record("starts", id);
+                self.reconsider_after(host, 1);
             }
         } else if waited > PATIENCE {
-            self.tell("withdrawals", id);
-            self.wish(id).may_be_gone = true;
+            self.record("withdrawals", id);
+            self.expectation(id).may_be_gone = true;
             self.write(asked, Purpose::Other, withdraw(id));
-        } else if !state.refusals.contains_key(id) {
+        } else if !state.rejections.contains_key(id) {
             self.after(100 + waited / 2, Event::Poll(id.to_owned()));
         }
     }
 
-    pub(crate) fn wish(&mut self, id: &str) -> &mut Wish {
-        self.wishes.get_mut(id).expect("a wish")
+    pub(crate) fn expectation(&mut self, id: &str) -> &mut Expectation {
+        self.expectations.get_mut(id).expect("a wish")
     }
 
     /// `docker stop` or `docker rm -f`.
     fn end_one(&mut self, asked: usize, state: &State) {
-        let id = format!("c{}", self.rng.usize(..self.wishes.len()));
-        let Some(container) = state.containers.get(&id).filter(|one| one.facts().is_some()) else {
+        let id = format!("c{}", self.rng.usize(..self.expectations.len()));
+        let Some(container) = state.containers.get(&id).filter(|one| one.observed().is_some()) else {
             return;
         };
         let Some(host) = container.host().map(number_of) else {
@@ -220,22 +220,22 @@ impl World {
         };
         let is_silent = !self.is_up(host) || host != asked && self.now < self.hosts[host].cut_until;
         let removes = is_silent || self.percent(60);
-        let wish = self.wish(&id);
-        (wish.must_run, wish.is_stopped) = (false, true);
-        wish.may_be_gone |= removes;
+        let expectation = self.expectation(&id);
+        (expectation.must_run, expectation.is_stopped) = (false, true);
+        expectation.may_be_gone |= removes;
         if is_silent {
-            self.tell("removals from silent hosts", &id);
+            self.record("removals from silent hosts", &id);
             return self.write(asked, Purpose::Other, retire(&id, container));
         }
-        self.tell(
+        self.record(
             if removes { "removals" } else { "stops" },
             format_args!("{id} on h{host}"),
         );
         self.stop(host, &id);
-        if let Some(copy) = self.hosts[host].local.copies.get_mut(&id).filter(|_| removes) {
-            copy.facts = None;
+        if let Some(instance) = self.hosts[host].local.instances.get_mut(&id).filter(|_| removes) {
+            instance.observed = None;
         }
-        self.look_after(host, 1);
+        self.reconsider_after(host, 1);
     }
 
     fn set_availability(&mut self, asked: usize, state: &State) {
@@ -269,11 +269,11 @@ impl World {
     }
 
     fn order_move(&mut self, asked: usize, state: &State) {
-        if self.climate.is_large && !self.percent(10) {
+        if self.conditions.is_large && !self.percent(10) {
             return;
         }
         if let Some(row) = rebalance(state).first() {
-            self.tell("orders", &row.id);
+            self.record("orders", &row.id);
             self.write(
                 asked,
                 Purpose::Other,
@@ -287,7 +287,10 @@ impl World {
 fn tie(request: &mut Request, state: &State, tie: Tie) {
     let users = state.containers.iter().filter(|(id, one)| {
         let is_named = matches!(&tie, Tie::Container(named) if named == *id);
-        is_named || one.facts().is_some_and(|facts| facts.needs.ties.contains(&tie))
+        is_named
+            || one
+                .observed()
+                .is_some_and(|observed| observed.requirements.ties.contains(&tie))
     });
     let mut hosts: Vec<String> = users
         .filter_map(|(_, one)| one.host())
@@ -298,9 +301,9 @@ fn tie(request: &mut Request, state: &State, tie: Tie) {
     if is_soft {
         hosts.push(request.asked.clone());
     }
-    request.needs.ties.insert(tie.clone());
+    request.requirements.ties.insert(tie.clone());
     request.pins.push(Pin {
-        words: format!("{tie:?}"),
+        description: format!("{tie:?}"),
         tie,
         hosts,
         is_soft,

@@ -3,10 +3,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::{Activity, Agent, Container, Facts, Failure, LocalCopy, Step, bound_on, may_run};
+use berth_scheduler::{
+    Agent, Container, ContainerStatus, Failure, Instance, RunState, Step, bound_on, may_run,
+};
 
-use crate::network::{Answer, Purpose};
-use crate::process::PAUSE;
+use crate::network::{Purpose, Response};
+use crate::process::RETRY_INTERVAL;
 use crate::world::{Host, Wake, World};
 
 /// A step that is under way, with the documents that it began with.
@@ -26,8 +28,8 @@ impl World {
             host: &machine.document.id,
             lease: &process.lease,
         };
-        let copies = &machine.local.copies;
-        let allowed = |id: &String| may_run(&state, agent, id, copies[id].generation);
+        let instances = &machine.local.instances;
+        let allowed = |id: &String| may_run(&state, agent, id, instances[id].generation);
         let started: Vec<String> = machine.waiting.iter().filter(|id| allowed(id)).cloned().collect();
         let mut steps = agent.reconcile(&state, &machine.local);
         let registered = self.keyspace.registered_by.get(agent.host);
@@ -57,17 +59,21 @@ impl World {
         self.check_step(host, id, &step);
         let mut delay = match step {
             Step::Fetch | Step::Prefetch(_) => self.rng.u64(50..600),
-            Step::Write(_) | Step::Make | Step::Start | Step::Remove => self.rng.u64(5..80),
+            Step::Write(_) | Step::Create | Step::Start | Step::Remove => self.rng.u64(5..80),
         };
-        if self.mishap(self.climate.flaky) {
+        if self.fails(self.conditions.flaky) {
             delay += self.span(1..10_000);
         }
         self.wake(host, delay, Wake::Done(id.to_owned()));
         Some(step)
     }
 
-    pub(crate) fn hear_as_agent(&mut self, host: usize, id: String, answer: Answer) {
-        let longest = if answer == Answer::Refused { PAUSE } else { 20 };
+    pub(crate) fn receive_as_agent(&mut self, host: usize, id: String, response: Response) {
+        let longest = if response == Response::Rejected {
+            RETRY_INTERVAL
+        } else {
+            20
+        };
         let delay = self.rng.u64(longest / 2..longest);
         self.wake(host, delay, Wake::Done(id));
     }
@@ -76,31 +82,31 @@ impl World {
         if let Some(task) = self.process(host).tasks.remove(id) {
             self.carry_out_task(host, id, &task);
         }
-        self.look(host);
+        self.reconsider(host);
     }
 
     pub(crate) fn carry_out_task(&mut self, host: usize, id: &str, task: &Task) {
         let (container, Some(step)) = (&task.container, &task.step) else {
             return;
         };
-        let works = self.now >= self.hosts[host].broken_until && !self.mishap(self.climate.failing);
+        let works = self.now >= self.hosts[host].broken_until && !self.fails(self.conditions.failing);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
             Step::Write(_) => true,
             Step::Fetch | Step::Prefetch(_) => works && self.fetch(host, image),
-            Step::Make => works && self.fetch(host, image) && self.make(host, id, container),
+            Step::Create => works && self.fetch(host, image) && self.create(host, id, container),
             Step::Start => works && self.start(host, id),
             Step::Remove => {
                 self.stop(host, id);
-                self.hosts[host].local.copies.remove(id);
+                self.hosts[host].local.instances.remove(id);
                 true
             }
         };
         let has_failed = !is_done && !matches!(step, Step::Prefetch(_));
-        if let Some(place) = container.place.as_ref().filter(|_| has_failed) {
-            self.tell("steps failed", format_args!("h{host} {id} {step:?}"));
+        if let Some(placement) = container.placement.as_ref().filter(|_| has_failed) {
+            self.record("steps failed", format_args!("h{host} {id} {step:?}"));
             let failure = Failure {
-                place: place.index,
+                placement: placement.index,
                 status: if self.percent(20) { 400 } else { 500 },
                 message: "the engine fails".to_owned(),
             };
@@ -113,7 +119,7 @@ impl World {
         let is_up = |host: &&Host| host.process.is_some() && self.now >= host.cut_until;
         let mut others = self.hosts.iter().filter(is_up);
         let is_there = self.hosts[host].local.images.contains(image)
-            || self.now >= self.climate.calm_at
+            || self.now >= self.conditions.calm_at
             || is_up(&&self.hosts[host]) && others.any(|other| other.local.images.contains(image));
         if is_there {
             self.add_image(host, image);
@@ -128,37 +134,39 @@ impl World {
         }
     }
 
-    fn make(&mut self, host: usize, id: &str, container: &Container) -> bool {
-        let (Some(request), Some(place), Some(wish)) =
-            (&container.request, &container.place, self.wishes.get(id))
-        else {
+    fn create(&mut self, host: usize, id: &str, container: &Container) -> bool {
+        let (Some(request), Some(placement), Some(expectation)) = (
+            &container.request,
+            &container.placement,
+            self.expectations.get(id),
+        ) else {
             return false;
         };
-        let facts = Facts {
+        let observed = ContainerStatus {
             name: request.name.clone(),
-            restarts: wish.restarts,
-            needs: request.needs.clone(),
-            ..Facts::default()
+            restarts: expectation.restarts,
+            requirements: request.requirements.clone(),
+            ..ContainerStatus::default()
         };
-        let copy = LocalCopy {
-            generation: place.generation,
+        let instance = Instance {
+            generation: placement.generation,
             request: Arc::clone(&request.value),
-            facts: Some(facts),
+            observed: Some(observed),
         };
-        self.judge(self.check_make(host, id, &request.name));
-        self.hosts[host].local.copies.insert(id.to_owned(), copy);
+        self.judge(self.check_create(host, id, &request.name));
+        self.hosts[host].local.instances.insert(id.to_owned(), instance);
         true
     }
 
-    fn facts(&mut self, host: usize, id: &str) -> Option<&mut Facts> {
-        self.hosts[host].local.copies.get_mut(id)?.facts.as_mut()
+    fn observed(&mut self, host: usize, id: &str) -> Option<&mut ContainerStatus> {
+        self.hosts[host].local.instances.get_mut(id)?.observed.as_mut()
     }
 
     pub(crate) fn start(&mut self, host: usize, id: &str) -> bool {
-        if self.facts(host, id).is_none() || !self.launch(host, id) {
+        if self.observed(host, id).is_none() || !self.launch(host, id) {
             return false;
         }
-        self.facts(host, id).expect("a copy").activity = Activity::Running;
+        self.observed(host, id).expect("a copy").run_state = RunState::Running;
         self.judge(self.check_ports(host, id));
         true
     }
@@ -166,17 +174,17 @@ impl World {
     pub(crate) fn stop(&mut self, host: usize, id: &str) {
         self.hosts[host].waiting.remove(id);
         self.hosts[host].running.remove(id);
-        if let Some(facts) = self
-            .facts(host, id)
-            .filter(|facts| facts.activity == Activity::Running)
+        if let Some(observed) = self
+            .observed(host, id)
+            .filter(|observed| observed.run_state == RunState::Running)
         {
-            facts.activity = Activity::Ended;
+            observed.run_state = RunState::Ended;
         }
     }
 
     /// The program of a container is killed. With a restart policy it is about to be started again.
     pub(crate) fn end_program(&mut self, host: usize, id: String) {
-        if self.wishes[&id].restarts {
+        if self.expectations[&id].restarts {
             self.hosts[host].running.remove(&id);
             self.hosts[host].waiting.insert(id);
         } else {
@@ -199,7 +207,7 @@ impl World {
             return;
         }
         for id in bound_on(&machine.remembered, &machine.document.id) {
-            if !self.wishes[id].is_single {
+            if !self.expectations[id].is_single {
                 machine.running.extend(machine.waiting.take(id));
             }
         }

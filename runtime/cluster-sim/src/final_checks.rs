@@ -1,6 +1,6 @@
 //! What has to hold when the faults end, and 20 s later.
 
-use berth_scheduler::{Activity, Container, Scheduler, State};
+use berth_scheduler::{Container, RunState, Scheduler, State};
 use berth_wire::cluster::Availability;
 
 use crate::invariants::{Checked, group_of, is_bound, require};
@@ -27,16 +27,20 @@ impl World {
         if self.violation.is_some() {
             return;
         }
-        let containers = self.wishes.keys().try_for_each(|id| self.check_container(id));
+        let containers = self
+            .expectations
+            .keys()
+            .try_for_each(|id| self.check_container(id));
         let hosts = (0..self.hosts.len()).try_for_each(|host| self.check_host(host));
         self.judge(containers.and(hosts));
     }
 
     fn check_container(&self, id: &str) -> Checked {
-        let (state, wish) = (&self.keyspace.head, &self.wishes[id]);
+        let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let Some(container) = state.containers.get(id) else {
-            require(!wish.must_run, 8, || format!("{id} ran, and is gone"))?;
-            let is_explained = !wish.is_accepted || wish.may_be_gone || state.refusals.contains_key(id);
+            require(!expectation.must_run, 8, || format!("{id} ran, and is gone"))?;
+            let is_explained =
+                !expectation.is_accepted || expectation.may_be_gone || state.rejections.contains_key(id);
             return require(is_explained, 6, || format!("{id} is gone without a refusal"));
         };
         let group = group_of(state, id);
@@ -46,13 +50,13 @@ impl World {
         // host waits too, since its copy may still run.
         if hosts
             .clone()
-            .chain(reports.map(|report| report.place.host.as_str()))
+            .chain(reports.map(|report| report.placement.host.as_str()))
             .any(|host| self.hosts[number_of(host)].is_gone && !state.is_lost(host))
         {
             return Ok(());
         }
         let waits = container.plan.as_ref().map_or("", |plan| &plan.waits);
-        let Some(host) = container.host().filter(|_| container.facts().is_some()) else {
+        let Some(host) = container.host().filter(|_| container.observed().is_some()) else {
             return require(!waits.is_empty(), 6, || {
                 format!("{id} is not made, and has no reasons")
             });
@@ -64,32 +68,38 @@ impl World {
             format!("the group of {id} is torn apart")
         })?;
         if state.is_lost(host) {
-            let moves = wish.restarts && container.activity() == Activity::Running && !is_held;
+            let moves = expectation.restarts && container.run_state() == RunState::Running && !is_held;
             let is_explained = !waits.is_empty() && (!moves || waits.contains("no host fits"));
             return require(is_explained, 8, || {
                 format!("{id} stays on the lost {host}: {waits:?}")
             });
         }
         require(is_torn || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
-        self.check_copy(id, container, host, is_torn)
+        self.check_instance(id, container, host, is_torn)
     }
 
     /// A container whose host is there.
-    fn check_copy(&self, id: &str, container: &Container, host: &str, is_torn: bool) -> Checked {
+    fn check_instance(&self, id: &str, container: &Container, host: &str, is_torn: bool) -> Checked {
         let (state, machine) = (&self.keyspace.head, &self.hosts[number_of(host)]);
         let wrong = |what: &str| format!("{id} on {host} {what}");
-        let copy = machine.local.copies.get(id).and_then(|copy| copy.facts.as_ref());
-        require(container.is_settled() && copy.is_some(), 8, || {
+        let instance = machine
+            .local
+            .instances
+            .get(id)
+            .and_then(|instance| instance.observed.as_ref());
+        require(container.is_settled() && instance.is_some(), 8, || {
             wrong("is not made")
         })?;
         let runs = machine.running.contains(id);
-        require(runs || !self.wishes[id].must_run, 8, || wrong("does not run"))?;
-        require(runs == (container.activity() == Activity::Running), 8, || {
+        require(runs || !self.expectations[id].must_run, 8, || {
+            wrong("does not run")
+        })?;
+        require(runs == (container.run_state() == RunState::Running), 8, || {
             wrong("has a wrong report")
         })?;
-        let copies = self.keyspace.registered.get(id);
+        let instances = self.keyspace.registered.get(id);
         require(
-            runs == copies.is_some_and(|copies| copies.contains_key(host)),
+            runs == instances.is_some_and(|instances| instances.contains_key(host)),
             8,
             || wrong("is wrongly registered"),
         )?;
@@ -119,12 +129,22 @@ impl World {
         let is_evicted = state.evictions.keys().any(|(host, _)| host == name);
         require(!is_evicted, 8, || format!("{name} still has an eviction"))?;
         let registered = self.keyspace.registered_by.get(name).into_iter().flatten();
-        machine.local.copies.keys().chain(registered).try_for_each(|id| {
-            let place = state.containers.get(id).and_then(|one| one.place.as_deref());
-            let generation = machine.local.copies.get(id).map(|copy| copy.generation);
-            let is_placed =
-                place.is_some_and(|place| place.host == name && Some(place.generation) == generation);
-            require(is_placed, 8, || format!("{name} has a superseded copy of {id}"))
-        })
+        machine
+            .local
+            .instances
+            .keys()
+            .chain(registered)
+            .try_for_each(|id| {
+                let placement = state.containers.get(id).and_then(|one| one.placement.as_deref());
+                let generation = machine
+                    .local
+                    .instances
+                    .get(id)
+                    .map(|instance| instance.generation);
+                let is_placed = placement.is_some_and(|placement| {
+                    placement.host == name && Some(placement.generation) == generation
+                });
+                require(is_placed, 8, || format!("{name} has a superseded copy of {id}"))
+            })
     }
 }

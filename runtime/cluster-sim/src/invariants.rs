@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
-use berth_scheduler::{Activity, Container, Reschedule, State, Step, Tie};
+use berth_scheduler::{Container, Reschedule, RunState, State, Step, Tie};
 use berth_wire::cluster::{Availability, DIRECTORY};
 use berth_wire::transaction::Transaction;
 
@@ -14,7 +14,7 @@ use crate::process::lease_value;
 use crate::world::{World, number_of};
 
 /// The conditions and writes of one transaction that the store takes.
-const MOST_PARTS: usize = 100;
+const MAX_PARTS: usize = 100;
 
 /// An invariant that broke.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Violation {
     /// The simulator's time, in milliseconds.
     pub time: u64,
     /// What was seen.
-    pub words: String,
+    pub description: String,
 }
 
 impl fmt::Display for Violation {
@@ -32,7 +32,7 @@ impl fmt::Display for Violation {
         write!(
             f,
             "invariant {} at {} ms: {}",
-            self.invariant, self.time, self.words
+            self.invariant, self.time, self.description
         )
     }
 }
@@ -40,13 +40,19 @@ impl fmt::Display for Violation {
 /// The number of an invariant that broke, and words.
 pub(crate) type Checked = Result<(), (u8, String)>;
 
-pub(crate) fn require(holds: bool, invariant: u8, words: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err((invariant, words())) }
+pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> Checked {
+    if holds {
+        Ok(())
+    } else {
+        Err((invariant, description()))
+    }
 }
 
 pub(crate) fn is_bound(container: &Container) -> bool {
     let request = container.request.as_ref();
-    request.is_some_and(|request| request.needs.bound.is_some() || request.reschedule == Reschedule::Never)
+    request.is_some_and(|request| {
+        request.requirements.bound.is_some() || request.reschedule == Reschedule::Never
+    })
 }
 
 /// The made containers that a container shares something with, through others too, and itself.
@@ -62,9 +68,9 @@ pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a C
         for (id, one) in &group[next..] {
             ties.insert(Tie::Container((*id).to_owned()));
             ties.extend(
-                one.needs()
+                one.requirements()
                     .into_iter()
-                    .flat_map(|needs| needs.ties.iter().cloned()),
+                    .flat_map(|requirements| requirements.ties.iter().cloned()),
             );
         }
         next = group.len();
@@ -74,8 +80,8 @@ pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a C
                     .any(|tie| matches!(tie, Tie::Container(named) if named == id))
             };
             let is_tied = one
-                .facts()
-                .is_some_and(|facts| is_named() || !facts.needs.ties.is_disjoint(&ties));
+                .observed()
+                .is_some_and(|observed| is_named() || !observed.requirements.ties.is_disjoint(&ties));
             if is_tied && group.iter().all(|(known, _)| known != id) {
                 group.push((id, one));
             }
@@ -85,19 +91,19 @@ pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a C
 }
 
 impl World {
-    pub(crate) fn violate(&mut self, invariant: u8, words: String) {
-        self.note(|| format!("invariant {invariant} breaks: {words}"));
+    pub(crate) fn violate(&mut self, invariant: u8, description: String) {
+        self.note(|| format!("invariant {invariant} breaks: {description}"));
         let time = self.now;
         self.violation.get_or_insert(Violation {
             invariant,
             time,
-            words,
+            description,
         });
     }
 
     pub(crate) fn judge(&mut self, checked: Checked) {
-        if let Err((invariant, words)) = checked {
-            self.violate(invariant, words);
+        if let Err((invariant, description)) = checked {
+            self.violate(invariant, description);
         }
     }
 
@@ -108,7 +114,7 @@ impl World {
 
     pub(crate) fn check_sent(&mut self, purpose: &Purpose, transaction: &Transaction) {
         let parts = transaction.conditions.len() + transaction.writes.len();
-        if parts > MOST_PARTS || transaction.writes.is_empty() {
+        if parts > MAX_PARTS || transaction.writes.is_empty() {
             self.violate(6, format!("the store takes no transaction of {parts} parts"));
         }
         if self.is_quiet {
@@ -133,20 +139,21 @@ impl World {
         let later = state
             .containers
             .get(id)
-            .filter(|one| one.activity() != Activity::Created);
+            .filter(|one| one.run_state() != RunState::Created);
         let is_replaced = self.is_restored() && later.is_some();
-        if !is_evicted && !is_replaced || self.climate.is_only_quorum && !self.wishes[id].may_be_gone {
+        if !is_evicted && !is_replaced || self.conditions.is_only_quorum && !self.expectations[id].may_be_gone
+        {
             self.violate(7, format!("h{host} stops {id} for no reason"));
         }
     }
 
     /// An engine refuses an id or a name that it has already.
-    pub(crate) fn check_make(&self, host: usize, id: &str, name: &str) -> Checked {
-        let copies = &self.hosts[host].local.copies;
-        let mut names = copies
+    pub(crate) fn check_create(&self, host: usize, id: &str, name: &str) -> Checked {
+        let instances = &self.hosts[host].local.instances;
+        let mut names = instances
             .values()
-            .filter_map(|copy| Some(&copy.facts.as_ref()?.name));
-        let is_free = !copies.contains_key(id) && (self.is_restored() || names.all(|other| other != name));
+            .filter_map(|instance| Some(&instance.observed.as_ref()?.name));
+        let is_free = !instances.contains_key(id) && (self.is_restored() || names.all(|other| other != name));
         require(is_free, 3, || {
             format!("h{host} makes {id}, and has its id or its name already")
         })
@@ -155,7 +162,7 @@ impl World {
     /// An engine cannot start a container whose port another one has.
     pub(crate) fn check_ports(&self, host: usize, id: &str) -> Checked {
         let machine = &self.hosts[host];
-        let ports = |id: &str| &machine.local.copies[id].request.needs.reserved.ports;
+        let ports = |id: &str| &machine.local.instances[id].request.requirements.reserved.ports;
         let mut others = machine.running.iter().filter(|other| *other != id);
         let are_free = self.is_restored() || others.all(|other| ports(other).is_disjoint(ports(id)));
         require(are_free, 3, || {
@@ -199,19 +206,19 @@ impl World {
     /// What the client may expect grows with what the store has heard.
     fn see_documents(&mut self, message: &Message, id: &str, container: &Container) {
         let is_restored = self.is_restored();
-        let wish = self.wish(id);
-        wish.is_accepted = true;
-        let is_heard =
-            container.activity() == Activity::Running && matches!(message.purpose, Purpose::Agent(_));
-        let is_certain = !wish.is_stopped && (!is_restored || !wish.may_be_gone);
-        wish.must_run |= is_heard && wish.restarts && is_certain;
+        let expectation = self.expectation(id);
+        expectation.is_accepted = true;
+        let is_reported =
+            container.run_state() == RunState::Running && matches!(message.purpose, Purpose::Agent(_));
+        let is_certain = !expectation.is_stopped && (!is_restored || !expectation.may_be_gone);
+        expectation.must_run |= is_reported && expectation.restarts && is_certain;
     }
 
     fn see_removal(&mut self, message: &Message, before: &State, id: &str, old: &Container) {
         if message.purpose != Purpose::Scheduler {
             return;
         }
-        if old.facts().is_none() {
+        if old.observed().is_none() {
             return self.count("refusals");
         }
         self.count("gone with a removed host");
@@ -224,9 +231,9 @@ impl World {
             format!("the scheduler removes {id}, whose host is there")
         }));
         let stays = group.iter().any(|(_, one)| is_bound(one));
-        let wish = self.wish(id);
-        wish.may_be_gone = true;
-        wish.must_run &= !stays;
+        let expectation = self.expectation(id);
+        expectation.may_be_gone = true;
+        expectation.must_run &= !stays;
     }
 
     fn see_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
@@ -237,7 +244,7 @@ impl World {
         let (Some(from), Some(to)) = (old.host(), new.host()) else {
             return self.count("placements");
         };
-        if old.facts().is_some() {
+        if old.observed().is_some() {
             let what = if new.is_taken() {
                 "returns"
             } else if before.is_lost(from) {
@@ -249,7 +256,7 @@ impl World {
             self.judge(require(!is_bound(old), 4, || {
                 format!("{id} is bound to {from}, and moves")
             }));
-            self.judge(require(!self.climate.is_only_quorum, 7, || {
+            self.judge(require(!self.conditions.is_only_quorum, 7, || {
                 format!("{id} moves for a lost quorum")
             }));
             let is_gone = !before.is_lost(from)
@@ -268,28 +275,30 @@ impl World {
 
     fn check_registrations(&self, id: &str) -> Checked {
         let state = &self.keyspace.head;
-        let Some(copies) = self.keyspace.registered.get(id) else {
+        let Some(instances) = self.keyspace.registered.get(id) else {
             return Ok(());
         };
-        require(copies.len() <= 1, 1, || {
-            format!("{id} is registered as {copies:?}")
+        require(instances.len() <= 1, 1, || {
+            format!("{id} is registered as {instances:?}")
         })?;
-        let place = state.containers.get(id).and_then(|one| one.place.as_deref());
-        copies.iter().try_for_each(|(host, generation)| {
-            let is_placed = place.is_some_and(|place| place.host == *host && place.generation == *generation);
+        let placement = state.containers.get(id).and_then(|one| one.placement.as_deref());
+        instances.iter().try_for_each(|(host, generation)| {
+            let is_placed = placement
+                .is_some_and(|placement| placement.host == *host && placement.generation == *generation);
             // A client's removal and the announcer's word of it cross.
-            let is_removed = self.wishes[id].may_be_gone && !self.hosts[number_of(host)].running.contains(id);
+            let is_removed =
+                self.expectations[id].may_be_gone && !self.hosts[number_of(host)].running.contains(id);
             require(
                 is_placed || is_removed || state.eviction(host, id).is_some(),
                 1,
-                || format!("{id} is registered by {host}, and its place is {place:?}"),
+                || format!("{id} is registered by {host}, and its place is {placement:?}"),
             )
         })
     }
 
     /// The hard conditions, counted without the scheduler's ledger.
     fn check_fit(&self, before: &State, id: &str, new: &Container) -> Checked {
-        let (state, wish) = (&self.keyspace.head, &self.wishes[id]);
+        let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let host = new.host().expect("a place");
         let machine = &self.hosts[number_of(host)];
         let wrong = |what: &str| format!("{id} is placed on {host}: {what}");
@@ -297,7 +306,7 @@ impl World {
         let is_open = new.is_taken() || before.availability(host) == Availability::Active;
         require(is_open, 3, || wrong("it is drained or paused"))?;
         let disk = &machine.document.labels["disk"];
-        require(wish.disk.is_none_or(|wanted| wanted == disk), 3, || {
+        require(expectation.disk.is_none_or(|wanted| wanted == disk), 3, || {
             wrong("a constraint fails")
         })?;
         let (mut memory, mut cpus, mut ports) = (0, 0, BTreeSet::new());
@@ -309,14 +318,14 @@ impl World {
             if one.host() != Some(host) {
                 continue;
             }
-            let is_too_near = is_other && wish.is_apart && self.wishes[other].is_apart;
+            let is_too_near = is_other && expectation.is_apart && self.expectations[other].is_apart;
             require(!is_too_near, 3, || wrong("an affinity fails"))?;
-            let Some(needs) = one.needs().filter(|_| one.activity() != Activity::Ended) else {
+            let Some(requirements) = one.requirements().filter(|_| one.run_state() != RunState::Ended) else {
                 continue;
             };
-            memory += needs.reserved.memory;
-            cpus += needs.reserved.nano_cpus;
-            let are_free = needs.reserved.ports.iter().all(|port| ports.insert(port));
+            memory += requirements.reserved.memory;
+            cpus += requirements.reserved.nano_cpus;
+            let are_free = requirements.reserved.ports.iter().all(|port| ports.insert(port));
             require(are_free, 3, || wrong("a port is given twice"))?;
         }
         require(machine.own_memory + memory <= machine.document.memory, 3, || {
@@ -357,8 +366,8 @@ fn check_writer(message: &Message, before: &State, changed: &[String]) -> Checke
     require(has_lease, 2, || {
         format!("{host} writes of {id} under a lease that is over")
     })?;
-    let place = |state: &State| Some(state.containers.get(id)?.place.as_ref()?.index);
-    require(place(before) == place(&message.view), 2, || {
+    let placement = |state: &State| Some(state.containers.get(id)?.placement.as_ref()?.index);
+    require(placement(before) == placement(&message.view), 2, || {
         format!("{host} writes of {id} under a place that is over")
     })
 }

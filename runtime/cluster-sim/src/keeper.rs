@@ -19,13 +19,15 @@ impl World {
     }
 
     fn is_single(&self, id: &str) -> bool {
-        self.wishes.get(id).is_some_and(|wish| wish.is_single)
+        self.expectations
+            .get(id)
+            .is_some_and(|expectation| expectation.is_single)
     }
 
     /// What the process of a host knows of a container's deadline.
     fn deadline(&mut self, host: usize, id: &str) -> Duration {
         let machine = &mut self.hosts[host];
-        let (Some(process), Some(copy)) = (&mut machine.process, machine.local.copies.get(id)) else {
+        let (Some(process), Some(instance)) = (&mut machine.process, machine.local.instances.get(id)) else {
             return Duration::ZERO;
         };
         let agent = Agent {
@@ -33,8 +35,8 @@ impl World {
             lease: &process.lease,
         };
         process
-            .tenure
-            .deadline(&process.state, agent, id, copy.generation)
+            .lease_clock
+            .deadline(&process.state, agent, id, instance.generation)
     }
 
     /// Runs the program of a container, unless its deadline has passed.
@@ -61,13 +63,13 @@ impl World {
     }
 
     pub(crate) fn confirm_lease(&mut self, host: usize, write: LeaseWrite, index: u64) {
-        let index = if self.plant == Some(Plant::Tenure) {
+        let index = if self.plant == Some(Plant::LeaseClock) {
             0
         } else {
             index
         };
         let (now, lease) = (self.clock(host), Duration::from_secs(LEASE));
-        self.process(host).tenure.confirm(write, lease, index, now);
+        self.process(host).lease_clock.confirm(write, lease, index, now);
         let running = self.hosts[host].running.iter();
         let singles: Vec<String> = running.filter(|id| self.is_single(id)).cloned().collect();
         for id in singles {
@@ -75,7 +77,7 @@ impl World {
             self.set_deadline(host, &id, deadline);
         }
         if !self.hosts[host].waiting.is_empty() {
-            self.look(host);
+            self.reconsider(host);
         }
     }
 
@@ -87,9 +89,9 @@ impl World {
         let is_overdue = |id: &&String| machine.deadlines.get(*id).is_some_and(|end| *end <= now);
         let overdue: Vec<String> = machine.running.iter().filter(is_overdue).cloned().collect();
         for id in overdue {
-            self.tell("kills at a deadline", format_args!("h{host} {id}"));
+            self.record("kills at a deadline", format_args!("h{host} {id}"));
             self.end_program(host, id);
-            self.look_after(host, 1);
+            self.reconsider_after(host, 1);
         }
     }
 

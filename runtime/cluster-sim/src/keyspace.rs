@@ -121,13 +121,13 @@ impl Keyspace {
     }
 
     fn register(&mut self, id: &str, host: &str, generation: Option<&str>) {
-        let copies = self.registered.entry(id.to_owned()).or_default();
+        let instances = self.registered.entry(id.to_owned()).or_default();
         let ids = self.registered_by.entry(host.to_owned()).or_default();
         if let Some(generation) = generation {
-            copies.insert(host.to_owned(), generation.parse().expect("a generation"));
+            instances.insert(host.to_owned(), generation.parse().expect("a generation"));
             ids.insert(id.to_owned());
         } else {
-            copies.remove(host);
+            instances.remove(host);
             ids.remove(id);
         }
     }

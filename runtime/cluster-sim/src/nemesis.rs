@@ -11,7 +11,7 @@ use crate::world::{Event, Wake, World, number_of};
 
 /// What one seed is like. Shares are in percent.
 #[derive(Debug)]
-pub(crate) struct Climate {
+pub(crate) struct Conditions {
     pub(crate) is_large: bool,
     /// When the last fault ends.
     pub(crate) calm_at: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Climate {
     pub(crate) burst: usize,
 }
 
-impl Climate {
+impl Conditions {
     pub(crate) fn new(rng: &mut Rng, is_large: bool) -> Self {
         let is_only_quorum = !is_large && rng.u32(..20) == 0;
         let mut share = |shares: [u32; 4]| if is_only_quorum { 0 } else { shares[rng.usize(..4)] };
@@ -69,19 +69,19 @@ impl Climate {
 
 impl World {
     pub(crate) fn fault(&mut self) {
-        if self.now >= self.climate.calm_at {
+        if self.now >= self.conditions.calm_at {
             return;
         }
         let delay = self.rng.u64(1..6_000);
         self.after(delay, Event::Fault);
         match self.rng.u32(..100) {
-            _ if self.climate.is_only_quorum => self.lose_quorum(70_000),
+            _ if self.conditions.is_only_quorum => self.lose_quorum(70_000),
             0..6 => self.lose_quorum(8_000),
             6..9 => self.cut_most(),
             9..20 => self.remove_gone_host(),
-            20..55 if self.climate.has_backups => self.back_up_or_restore(),
+            20..55 if self.conditions.has_backups => self.back_up_or_restore(),
             _ => {
-                for _ in 0..self.climate.burst {
+                for _ in 0..self.conditions.burst {
                     let host = self.busy_host();
                     self.strike(host);
                 }
@@ -92,10 +92,10 @@ impl World {
     /// The host of a container, that of the scheduler, or any.
     pub(crate) fn busy_host(&mut self) -> usize {
         let state = &self.keyspace.head;
-        let host = if self.rng.usize(..5 * self.climate.burst) == 0 {
+        let host = if self.rng.usize(..5 * self.conditions.burst) == 0 {
             state.scheduler.as_ref().map(|role| role.host.as_str())
         } else {
-            let id = format!("c{}", self.rng.usize(..=self.wishes.len()));
+            let id = format!("c{}", self.rng.usize(..=self.expectations.len()));
             state.containers.get(&id).and_then(|one| one.host())
         };
         host.map_or_else(|| self.rng.usize(..self.hosts.len()), number_of)
@@ -103,13 +103,13 @@ impl World {
 
     /// Races are rare by chance alone, so faults follow moves: the old host comes back, or one of the two fails.
     pub(crate) fn ambush(&mut self, from: usize, to: usize) {
-        if !self.mishap(self.climate.ambushes) {
+        if !self.fails(self.conditions.ambushes) {
             return;
         }
         let longest = [10, 150][self.rng.usize(..2)];
         let delay = self.rng.u64(..longest);
         match self.rng.u32(..6) {
-            4 if self.climate.has_backups => self.after(delay, Event::Backup),
+            4 if self.conditions.has_backups => self.after(delay, Event::Backup),
             5 => self.join_in(from),
             0 => self.after(delay, Event::Strike(from)),
             1 => self.after(delay, Event::Strike(to)),
@@ -125,7 +125,7 @@ impl World {
     pub(crate) fn ambush_registrations(&mut self, message: &Message, host: usize) {
         if message.purpose == Purpose::Scheduler
             && self.hosts[host].process.is_some()
-            && self.mishap(self.climate.ambushes)
+            && self.fails(self.conditions.ambushes)
         {
             self.hosts[host].cut_until = self.now;
             self.process(host).announcer.paused_until = 0;
@@ -134,7 +134,7 @@ impl World {
     }
 
     pub(crate) fn strike(&mut self, host: usize) {
-        if self.now >= self.climate.calm_at || self.hosts[host].process.is_none() {
+        if self.now >= self.conditions.calm_at || self.hosts[host].process.is_none() {
             return;
         }
         // Most faults end near the end of a lease, or well after it.
@@ -149,7 +149,7 @@ impl World {
             kind => return self.bring_down(host, kind, span),
         };
         *until = end.max(*until);
-        self.tell(what, format_args!("h{host} until {end}"));
+        self.record(what, format_args!("h{host} until {end}"));
     }
 
     fn bring_down(&mut self, host: usize, kind: u32, span: u64) {
@@ -163,7 +163,7 @@ impl World {
             90.. if (gone + 1) * 2 < self.hosts.len() => {
                 self.hosts[host].is_gone = true;
                 self.power_off(host);
-                self.excuse_copies(host);
+                self.excuse_instances(host);
                 "hosts lost for ever"
             }
             _ => {
@@ -172,15 +172,15 @@ impl World {
             }
         };
         self.end_process(host);
-        self.tell(what, format_args!("h{host}"));
+        self.record(what, format_args!("h{host}"));
         self.after(span, Event::Boot(host));
     }
 
     /// After a restored backup a host may be the only one that knows of a container.
-    fn excuse_copies(&mut self, host: usize) {
-        for id in self.hosts[host].local.copies.keys() {
-            if let Some(wish) = self.wishes.get_mut(id).filter(|_| self.keyspace.epoch > 0) {
-                (wish.must_run, wish.may_be_gone) = (false, true);
+    fn excuse_instances(&mut self, host: usize) {
+        for id in self.hosts[host].local.instances.keys() {
+            if let Some(expectation) = self.expectations.get_mut(id).filter(|_| self.keyspace.epoch > 0) {
+                (expectation.must_run, expectation.may_be_gone) = (false, true);
             }
         }
     }
@@ -190,7 +190,7 @@ impl World {
         if self.now >= self.quorum_at + 4_000 {
             self.quorum_at = self.now + self.span(1..longest);
             let end = self.quorum_at;
-            self.tell("lost quorums", format_args!("until {end}"));
+            self.record("lost quorums", format_args!("until {end}"));
         }
     }
 
@@ -201,7 +201,7 @@ impl World {
                 self.hosts[host].cut_until = end;
             }
         }
-        self.tell("partitions of most hosts", format_args!("until {end}"));
+        self.record("partitions of most hosts", format_args!("until {end}"));
     }
 
     /// `berth hosts rm` for a host that is lost for ever; without one, an operator pauses a host for the scheduler to overlook.
@@ -219,13 +219,13 @@ impl World {
             .find(|id| state.is_lost(id) && state.hosts.contains_key(*id))
             .cloned()
         {
-            self.tell("hosts removed", &id);
+            self.record("hosts removed", &id);
             self.write(
                 asked,
                 Purpose::Other,
                 plainly(vec![Write::delete(keys::of("hosts", &id))]),
             );
-        } else if self.climate.has_operator {
+        } else if self.conditions.has_operator {
             let host = format!("h{}", self.rng.usize(..self.hosts.len()));
             self.say(asked, &host, Availability::Pause);
         }
@@ -237,15 +237,15 @@ impl World {
             self.backup = Some(self.keyspace.clone());
             return;
         };
-        self.tell("restored backups", "");
+        self.record("restored backups", "");
         let state = &self.keyspace.head;
-        for (id, wish) in &mut self.wishes {
+        for (id, expectation) in &mut self.expectations {
             let settled = state.containers.get(id).filter(|one| one.is_settled());
             let host = settled
                 .and_then(|one| one.host())
                 .map(|host| &self.hosts[number_of(host)]);
-            wish.must_run &= host.is_some_and(|host| host.running.contains(id));
-            wish.may_be_gone |= !wish.must_run;
+            expectation.must_run &= host.is_some_and(|host| host.running.contains(id));
+            expectation.may_be_gone |= !expectation.must_run;
         }
         self.keyspace.restore(backup);
         (0..self.hosts.len()).for_each(|host| self.notify(host));

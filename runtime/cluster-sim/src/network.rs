@@ -30,10 +30,10 @@ pub(crate) enum Purpose {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// With the index of the last write, and the count of restored backups.
     Applied(u64, u64),
-    Refused,
+    Rejected,
     Unknown,
 }
 
@@ -82,50 +82,51 @@ impl World {
             view: Rc::clone(&process.state),
             epoch: self.keyspace.epoch,
         });
-        let flaky = self.climate.flaky;
-        if self.now < self.hosts[host].cut_until || self.mishap(flaky) {
+        let flaky = self.conditions.flaky;
+        if self.now < self.hosts[host].cut_until || self.fails(flaky) {
             self.count("requests lost");
-            return self.wake(host, TIMEOUT, Wake::Answer(purpose, Answer::Unknown));
+            return self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
         }
-        if self.mishap(flaky) {
+        if self.fails(flaky) {
             self.count("requests doubled");
             let delay = self.span(1..12_000);
             self.after(delay, Event::Arrive(Rc::clone(&message), false));
         }
         let mut delay = self.rng.u64(1..8);
-        if self.mishap(flaky) {
+        if self.fails(flaky) {
             self.count("requests late");
             let longest = [300, 3_000, 14_000][self.rng.usize(..3)];
             delay += self.span(1..longest);
         }
         if delay >= TIMEOUT {
-            self.wake(host, TIMEOUT, Wake::Answer(purpose, Answer::Unknown));
+            self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
         }
         self.after(delay, Event::Arrive(message, delay < TIMEOUT));
     }
 
     pub(crate) fn arrive(&mut self, message: &Message, is_answered: bool) {
-        let is_heard = self.now >= self.quorum_at && message.epoch == self.keyspace.epoch;
-        let mut answer = if is_heard {
+        let is_reported = self.now >= self.quorum_at && message.epoch == self.keyspace.epoch;
+        let mut response = if is_reported {
             self.carry_out(message)
         } else {
-            Answer::Unknown
+            Response::Unknown
         };
         if !is_answered {
             return;
         }
         let mut delay = self.rng.u64(1..8);
-        if !is_heard || self.now < self.hosts[message.host].cut_until || self.mishap(self.climate.flaky) {
+        if !is_reported || self.now < self.hosts[message.host].cut_until || self.fails(self.conditions.flaky)
+        {
             self.count("answers lost");
-            (answer, delay) = (Answer::Unknown, TIMEOUT);
-        } else if self.mishap(self.climate.flaky) {
+            (response, delay) = (Response::Unknown, TIMEOUT);
+        } else if self.fails(self.conditions.flaky) {
             delay += self.span(1..TIMEOUT);
         }
-        let wake = Wake::Answer(message.purpose.clone(), answer);
+        let wake = Wake::Response(message.purpose.clone(), response);
         self.after(delay, Event::Wake(message.host, message.process, wake));
     }
 
-    fn carry_out(&mut self, message: &Message) -> Answer {
+    fn carry_out(&mut self, message: &Message) -> Response {
         let before = Rc::clone(&self.keyspace.head);
         let kind = match (&message.body, self.plant) {
             (Body::Renewal(key, value, seconds), _) => renewal(key, value, *seconds),
@@ -146,13 +147,13 @@ impl World {
             self.note(|| format!("{word}: h{host} {purpose:?} {}", describe(transaction)));
         }
         let Some(changed) = changed else {
-            return Answer::Refused;
+            return Response::Rejected;
         };
-        let answer = Answer::Applied(self.keyspace.index(), self.keyspace.epoch);
+        let response = Response::Applied(self.keyspace.index(), self.keyspace.epoch);
         self.spread(&before, &changed);
         self.expire();
         self.check_applied(message, &before, &changed);
-        answer
+        response
     }
 
     /// The leader proposes a tick as soon as something is due.
@@ -170,12 +171,12 @@ impl World {
         let head = Rc::clone(&self.keyspace.head);
         for key in changed {
             if let Some((_, host)) = key.strip_prefix(SERVICES).and_then(|rest| rest.split_once('/')) {
-                self.look_after(number_of(host), 5);
+                self.reconsider_after(number_of(host), 5);
             }
             let Some(path) = key.strip_prefix(DIRECTORY) else {
                 continue;
             };
-            if !self.climate.is_large {
+            if !self.conditions.is_large {
                 (0..self.hosts.len()).for_each(|host| self.notify(host));
                 continue;
             }

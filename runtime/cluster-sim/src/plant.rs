@@ -11,7 +11,7 @@ pub enum Plant {
     /// The scheduler's, on the key `scheduler`.
     Term,
     /// An agent's, on the place of a container.
-    Place,
+    Placement,
     /// An announcer's, on the place of a container.
     Fence,
     /// An agent's, on its lease.
@@ -29,14 +29,14 @@ pub enum Plant {
     /// The keeper kills no container at its deadline.
     Keeper,
     /// A host that takes its lease again believes a state from before that.
-    Tenure,
+    LeaseClock,
 }
 
 impl Plant {
     /// All of them.
     pub const ALL: [Self; 11] = [
         Self::Term,
-        Self::Place,
+        Self::Placement,
         Self::Fence,
         Self::OwnLease,
         Self::Leases,
@@ -45,7 +45,7 @@ impl Plant {
         Self::Eviction,
         Self::Settings,
         Self::Keeper,
-        Self::Tenure,
+        Self::LeaseClock,
     ];
 
     pub(crate) fn strip(self, purpose: &Purpose, transaction: &Transaction) -> Transaction {
@@ -58,7 +58,7 @@ impl Plant {
             let path = condition.key.strip_prefix(DIRECTORY).unwrap_or_default();
             !match self {
                 Self::Term => path == "/scheduler",
-                Self::Place => is_agent && path.ends_with("/place"),
+                Self::Placement => is_agent && path.ends_with("/place"),
                 Self::Fence => *purpose == Purpose::Announcer && path.ends_with("/place"),
                 Self::OwnLease => is_agent && path.starts_with("/leases/"),
                 Self::Leases => is_scheduler && path.starts_with("/leases/"),
@@ -66,7 +66,7 @@ impl Plant {
                 Self::Report => path.ends_with("/report"),
                 Self::Eviction => is_agent && path.starts_with("/evictions/"),
                 Self::Settings => path.starts_with("/settings/"),
-                Self::Keeper | Self::Tenure => false,
+                Self::Keeper | Self::LeaseClock => false,
             }
         });
         stripped

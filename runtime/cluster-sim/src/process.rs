@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use berth_scheduler::{AWAY, Scheduler, State, Tenure, keys};
+use berth_scheduler::{AWAY, LeaseClock, Scheduler, State, keys};
 use berth_wire::cluster::HostStatus;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
 use crate::announcer::Announcer;
 use crate::engine::Task;
 use crate::keyspace::command;
-use crate::network::{Answer, Body, Purpose};
+use crate::network::{Body, Purpose, Response};
 use crate::world::{Wake, World};
 
 /// Seconds of a lease, and of one that says [`AWAY`].
@@ -19,7 +19,7 @@ const AWAY_LEASE: u64 = 60;
 /// Milliseconds between two renewals.
 const RENEWAL: u64 = 3_000;
 /// Milliseconds for which a refused writer waits, unless the state changes.
-pub(crate) const PAUSE: u64 = 100;
+pub(crate) const RETRY_INTERVAL: u64 = 100;
 
 #[derive(Debug)]
 pub(crate) struct Process {
@@ -30,9 +30,9 @@ pub(crate) struct Process {
     seen: Option<(usize, u64)>,
     is_notified: bool,
     /// The times at which it will look anyway.
-    looks: BTreeSet<u64>,
+    polls: BTreeSet<u64>,
     scheduler: Scheduler,
-    pub(crate) tenure: Tenure,
+    pub(crate) lease_clock: LeaseClock,
     /// Transactions of the scheduler without an answer.
     open: usize,
     /// The index that the state must have before the next round.
@@ -84,16 +84,19 @@ impl World {
         }
         let lease = lease_value(number);
         machine.local.failures.clear();
-        machine.local.copies.retain(|_, copy| copy.facts.is_some());
+        machine
+            .local
+            .instances
+            .retain(|_, instance| instance.observed.is_some());
         machine.process = Some(Process {
             number,
             scheduler: Scheduler::new(&machine.document.id, &lease),
             lease,
-            tenure: Tenure::default(),
+            lease_clock: LeaseClock::default(),
             state: Rc::default(),
             seen: None,
             is_notified: false,
-            looks: BTreeSet::new(),
+            polls: BTreeSet::new(),
             open: 0,
             awaited: 0,
             pause: None,
@@ -137,8 +140,8 @@ impl World {
         }
         let now = self.clock(host);
         let process = self.process(host);
-        process.tenure.lose();
-        let purpose = Purpose::Lease(process.tenure.begin(&process.state, now));
+        process.lease_clock.lose();
+        let purpose = Purpose::Lease(process.lease_clock.begin(&process.state, now));
         let write = set_for(key, &process.lease, LEASE);
         self.write(host, purpose, plainly(vec![write]));
     }
@@ -149,7 +152,10 @@ impl World {
             self.clock(host),
         );
         let process = self.process(host);
-        let (write, lease) = (process.tenure.begin(&process.state, now), process.lease.clone());
+        let (write, lease) = (
+            process.lease_clock.begin(&process.state, now),
+            process.lease.clone(),
+        );
         let body = if write.is_visible {
             Body::Transaction(plainly(vec![Write::Set(SetWrite {
                 key,
@@ -186,24 +192,24 @@ impl World {
             Wake::Retake => self.set_lease(host, false),
             Wake::RenewAnnouncer => self.renew_announcer_lease(host),
             Wake::Follow => self.follow(host),
-            Wake::Look => self.look(host),
+            Wake::Poll => self.reconsider(host),
             Wake::Publish => self.publish(host),
             Wake::Done(id) => self.finish_task(host, &id),
-            Wake::Answer(purpose, answer) => self.hear(host, purpose, answer),
+            Wake::Response(purpose, response) => self.receive(host, purpose, response),
         }
     }
 
-    fn hear(&mut self, host: usize, purpose: Purpose, answer: Answer) {
+    fn receive(&mut self, host: usize, purpose: Purpose, response: Response) {
         match purpose {
-            Purpose::Scheduler => self.hear_as_scheduler(host, answer),
-            Purpose::Agent(id) => self.hear_as_agent(host, id, answer),
-            Purpose::Lease(write) => match answer {
-                Answer::Applied(index, _) => self.confirm_lease(host, write, index),
-                Answer::Refused => self.set_lease(host, false),
-                Answer::Unknown => {}
+            Purpose::Scheduler => self.receive_as_scheduler(host, response),
+            Purpose::Agent(id) => self.receive_as_agent(host, id, response),
+            Purpose::Lease(write) => match response {
+                Response::Applied(index, _) => self.confirm_lease(host, write, index),
+                Response::Rejected => self.set_lease(host, false),
+                Response::Unknown => {}
             },
             Purpose::AnnouncerRenewal | Purpose::AnnouncerLease | Purpose::Announcer => {
-                self.hear_as_announcer(host, &purpose, answer);
+                self.receive_as_announcer(host, &purpose, response);
             }
             Purpose::Other => {}
         }
@@ -238,8 +244,8 @@ impl World {
         if process.seen == head || std::mem::replace(&mut process.is_notified, true) {
             return;
         }
-        let mut delay = self.rng.u64(1..self.climate.lag);
-        if self.mishap(self.climate.flaky) {
+        let mut delay = self.rng.u64(1..self.conditions.lag);
+        if self.fails(self.conditions.flaky) {
             delay += self.span(1..1_500);
         }
         self.wake(host, delay, Wake::Follow);
@@ -260,7 +266,7 @@ impl World {
             return self.wake(host, possible - self.now, Wake::Follow);
         }
         let position = match next {
-            Some(next) if self.percent(self.climate.halting) => self.rng.usize(next..=head),
+            Some(next) if self.percent(self.conditions.halting) => self.rng.usize(next..=head),
             Some(_) | None => head,
         };
         let state = Rc::clone(self.keyspace.version(position).expect("a version"));
@@ -270,21 +276,21 @@ impl World {
         }
         (process.state, process.seen, process.is_notified) = (state, Some((position, epoch)), false);
         self.notify(host);
-        self.look(host);
+        self.reconsider(host);
     }
 
-    pub(crate) fn look_after(&mut self, host: usize, delay: u64) {
+    pub(crate) fn reconsider_after(&mut self, host: usize, delay: u64) {
         let time = self.now + delay;
         let process = self.hosts[host].process.as_mut();
-        if process.is_some_and(|process| process.looks.insert(time)) {
-            self.wake(host, delay, Wake::Look);
+        if process.is_some_and(|process| process.polls.insert(time)) {
+            self.wake(host, delay, Wake::Poll);
         }
     }
 
-    pub(crate) fn look(&mut self, host: usize) {
+    pub(crate) fn reconsider(&mut self, host: usize) {
         let now = self.now;
         let process = self.process(host);
-        process.looks.retain(|time| *time > now);
+        process.polls.retain(|time| *time > now);
         if process.seen.is_some() {
             self.schedule(host);
             self.reconcile(host);
@@ -303,24 +309,26 @@ impl World {
         }
         let transactions = process.scheduler.decide(&process.state, now);
         process.open = transactions.len();
-        if let Some(due) = process.scheduler.next_look() {
-            self.look_after(host, due - now);
+        if let Some(due) = process.scheduler.next_wakeup() {
+            self.reconsider_after(host, due - now);
         }
         for transaction in transactions {
             self.write(host, Purpose::Scheduler, transaction);
         }
     }
 
-    fn hear_as_scheduler(&mut self, host: usize, answer: Answer) {
+    fn receive_as_scheduler(&mut self, host: usize, response: Response) {
         let (now, present) = (self.now, self.keyspace.epoch);
         let process = self.process(host);
         process.open -= 1;
-        match answer {
-            Answer::Applied(index, epoch) if epoch == present => process.awaited = process.awaited.max(index),
-            Answer::Applied(..) | Answer::Unknown => process.scheduler.doubt(),
-            Answer::Refused => {
-                process.pause = Some((process.state.version, now + PAUSE));
-                self.look_after(host, PAUSE);
+        match response {
+            Response::Applied(index, epoch) if epoch == present => {
+                process.awaited = process.awaited.max(index)
+            }
+            Response::Applied(..) | Response::Unknown => process.scheduler.doubt(),
+            Response::Rejected => {
+                process.pause = Some((process.state.version, now + RETRY_INTERVAL));
+                self.reconsider_after(host, RETRY_INTERVAL);
             }
         }
         if self.process(host).open == 0 {

@@ -44,7 +44,7 @@ pub fn run(options: Options) -> Outcome {
     }
     world.after(500, Event::Load);
     world.after(2_500, Event::Fault);
-    let calm = world.climate.calm_at;
+    let calm = world.conditions.calm_at;
     world.play_until(calm);
     world.check_equal_decisions();
     world.play_until(calm + HEALING);

@@ -9,11 +9,11 @@ use berth_scheduler::{Local, State};
 use berth_wire::cluster::HostDocument;
 use fastrand::Rng;
 
-use crate::clients::Wish;
+use crate::clients::Expectation;
 use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
-use crate::nemesis::Climate;
-use crate::network::{Answer, Message, Purpose};
+use crate::nemesis::Conditions;
+use crate::network::{Message, Purpose, Response};
 use crate::plant::Plant;
 use crate::process::Process;
 use crate::run::Options;
@@ -57,10 +57,10 @@ pub(crate) enum Wake {
     Retake,
     RenewAnnouncer,
     Follow,
-    Look,
+    Poll,
     Publish,
     Done(String),
-    Answer(Purpose, Answer),
+    Response(Purpose, Response),
 }
 
 #[derive(Debug)]
@@ -83,7 +83,7 @@ pub(crate) enum Event {
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) rng: Rng,
-    pub(crate) climate: Climate,
+    pub(crate) conditions: Conditions,
     pub(crate) plant: Option<Plant>,
     pub(crate) keyspace: Keyspace,
     pub(crate) backup: Option<Keyspace>,
@@ -91,7 +91,7 @@ pub(crate) struct World {
     pub(crate) quorum_at: u64,
     pub(crate) hosts: Vec<Host>,
     /// What clients have asked for, by the id of the container.
-    pub(crate) wishes: BTreeMap<String, Wish>,
+    pub(crate) expectations: BTreeMap<String, Expectation>,
     /// All is as asked, so that nothing may be written.
     pub(crate) is_quiet: bool,
     pub(crate) violation: Option<Violation>,
@@ -132,13 +132,13 @@ impl World {
         Self {
             hosts: hosts.collect(),
             now: 0,
-            climate: Climate::new(&mut rng, options.is_large),
+            conditions: Conditions::new(&mut rng, options.is_large),
             rng,
             plant: options.plant,
             keyspace: Keyspace::default(),
             backup: None,
             quorum_at: 0,
-            wishes: BTreeMap::new(),
+            expectations: BTreeMap::new(),
             is_quiet: false,
             violation: None,
             counts: BTreeMap::new(),
@@ -171,15 +171,15 @@ impl World {
     }
 
     /// Whether a fault of this likelihood happens; none does in the calm.
-    pub(crate) fn mishap(&mut self, percent: u32) -> bool {
-        self.now < self.climate.calm_at && self.percent(percent)
+    pub(crate) fn fails(&mut self, percent: u32) -> bool {
+        self.now < self.conditions.calm_at && self.percent(percent)
     }
 
     /// The length of a fault, which ends with the calm at the latest.
     pub(crate) fn span(&mut self, range: Range<u64>) -> u64 {
         self.rng
             .u64(range)
-            .min(self.climate.calm_at.saturating_sub(self.now))
+            .min(self.conditions.calm_at.saturating_sub(self.now))
     }
 
     pub(crate) fn count(&mut self, what: &'static str) {
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Counts and traces something that happens to a host or a container.
-    pub(crate) fn tell(&mut self, what: &'static str, whom: impl std::fmt::Display) {
+    pub(crate) fn record(&mut self, what: &'static str, whom: impl std::fmt::Display) {
         self.count(what);
         self.note(|| format!("{what}: {whom}"));
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use berth_cluster_sim::{Options, Plant, run};
 
 /// Seeds within which each planted fault has to show.
-const MOST_SEEDS_FOR_A_PLANT: u64 = 3_000;
+const MAX_SEEDS_PER_FAULT: u64 = 3_000;
 
 fn is_full() -> bool {
     std::env::var("BERTH_TEST_FULL").is_ok_and(|value| value == "1")
@@ -48,7 +48,7 @@ fn play(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
             *counts.entry(what).or_default() += count;
         }
     }
-    let words: Vec<String> = counts
+    let description: Vec<String> = counts
         .iter()
         .map(|(what, count)| format!("{count} {what}"))
         .collect();
@@ -57,7 +57,7 @@ fn play(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
     println!(
         "{all} seeds of {hosts} hosts, {} broken: {}",
         broken.len(),
-        words.join(", ")
+        description.join(", ")
     );
     assert!(broken.is_empty(), "{}", broken.join("\n"));
     counts
@@ -101,7 +101,7 @@ fn large_clusters_keep_the_invariants() {
 fn each_planted_fault_is_found() {
     let mut missed = Vec::new();
     for plant in Plant::ALL {
-        let found = (0..MOST_SEEDS_FOR_A_PLANT).find_map(|seed| {
+        let found = (0..MAX_SEEDS_PER_FAULT).find_map(|seed| {
             let sound = Options {
                 seed,
                 ..Options::default()

@@ -1,334 +1,241 @@
-//! What a host tells the others about itself: that it is there, what it is, and what runs on it.
+//! The containers that this host runs for the cluster. [`berth_scheduler::Agent`] says what to do about each; this loop looks at the
+//! engine for it, and carries the steps out, one for a container at a time.
 
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use berth_discovery::announce::BEAT;
-use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
-use berth_discovery::follow::until_multiple_of;
-use berth_scheduler::AWAY;
-use berth_sdk::{EtcdClient, SdkError, SetOptions};
-use berth_wire::cluster::{HostDocument, HostStatus, Inventory};
-use berth_wire::docker::{ContainerSummary, ImageSummary, NetworkResource};
-use serde_json::Value;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use berth_discovery::announce::SHORT_ID;
+use berth_scheduler::{Failure, Step, bound_on};
+use berth_wire::cluster::Reserved;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
-use berth_scheduler::keys::of as key;
+use crate::error::ClusterError;
+use crate::identity::Identity;
+use crate::state::ClusterStore;
+use crate::state::commit::CommitOutcome;
+use crate::transport::engines::Engines;
+use events::EngineEvents;
+use fencing::{Deadlines, Fencing};
+use images::Fetching;
+use observer::Observer;
+use records::Records;
 
-use crate::cluster::Active;
-use crate::copies::documents::{is_anonymous, is_made_network};
-use crate::refusal::Refusal;
+pub(crate) mod documents;
+pub(crate) mod events;
+pub(crate) mod fencing;
+mod gate;
+mod images;
+mod observer;
+mod recipe;
+pub(crate) mod records;
+pub(crate) mod status;
+pub(crate) mod steps;
 
-/// Seconds that a host counts as there without a word. It says one at each [`BEAT`]: two may be lost.
-const LEASE: u64 = 3 * BEAT.as_secs();
-/// When a renewal takes longer, a gateway looks for a better member.
-const SLOW_RENEWAL: Duration = Duration::from_millis(700);
-/// Seconds that it counts as there after its process has ended and left the containers running.
-const STRETCHED: u64 = 60;
-/// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
-const SUSPICION: Duration = Duration::from_secs(30);
-/// A burst of changes becomes one document.
-const QUIET: Duration = Duration::from_millis(100);
-/// How often load and memory are looked at when nothing else has changed.
-const UPKEEP: Duration = Duration::from_secs(30);
-/// Every host hears of every status, so a load is news only when it is off by this much, and by this share of itself.
-const LOAD_STEP: f64 = 0.2;
-/// Free memory is news when it is off by one of so many parts of all memory.
-const MEMORY_STEPS: u64 = 50;
-/// Pause after a failure.
-const PAUSE: Duration = Duration::from_millis(500);
-/// The longest document: the store takes 1.5 MB, some of which the form needs.
-const LONGEST: usize = 1 << 20;
-/// Images, volumes and networks that a host tells of; the others count only while it answers.
-const MOST_LISTED: usize = 1_000;
+/// Pause after the engine or the store has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest pause after the store has refused a write: the change that caused it is on its way.
+const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
+/// Pause after an image could not be fetched in advance.
+const AFTER_PREFETCH: Duration = Duration::from_secs(10);
+/// Containers that are worked on at a time; the others wait.
+const AT_ONCE: usize = 256;
 
-/// Holds the lease of a host for as long as it runs.
-pub(crate) async fn hold_lease(store: EtcdClient, host: Arc<Active>) {
-    let (id, word) = (&host.id, &host.lease);
-    let key = key("leases", id);
-    let (mut is_held, mut suspected) = (false, None::<Instant>);
+/// The agent's state, which the router and the heartbeat read too.
+#[derive(Debug)]
+pub(crate) struct AgentState {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) store: Arc<ClusterStore>,
+    pub(crate) engines: Arc<Engines>,
+    pub(crate) records: Records,
+    pub(crate) fencing: Fencing,
+    pub(crate) events: EngineEvents,
+    /// The short ids of the containers that are registered in the store; none until that is known.
+    pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
+    fetching: Fetching,
+    /// Containers of one group need the same network at the same moment.
+    network_lock: tokio::sync::Mutex<()>,
+    /// The reservations of the containers of the host's own socket.
+    reserved: Mutex<Reserved>,
+}
+
+impl AgentState {
+    pub(crate) fn new(
+        identity: Arc<Identity>,
+        store: Arc<ClusterStore>,
+        engines: Arc<Engines>,
+        deadlines: watch::Sender<Deadlines>,
+    ) -> Result<Self, ClusterError> {
+        Ok(Self {
+            records: Records::open(&identity.folder, &identity.id)?,
+            identity,
+            store,
+            engines,
+            fencing: Fencing::new(deadlines),
+            events: EngineEvents::default(),
+            registered: watch::Sender::default(),
+            fetching: Fetching::default(),
+            network_lock: tokio::sync::Mutex::default(),
+            reserved: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn reserved(&self) -> Reserved {
+        self.reserved
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn set_reserved(&self, reserved: Reserved) {
+        *self.reserved.lock().unwrap_or_else(PoisonError::into_inner) = reserved;
+        self.events.for_status.notify_one();
+    }
+}
+
+/// How a step has ended.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// The engine may have changed the container.
+    is_touched: bool,
+    failure: Option<Failure>,
+    warnings: Vec<String>,
+}
+
+/// Keeps the engine as the cluster wants it, until the host leaves or its process ends.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    let mut views = agent.store.view.clone();
+    let mut observer = Observer::default();
+    let mut working: JoinSet<Outcome> = JoinSet::new();
+    // By task: the container, or the image that is fetched in advance.
+    let mut busy: HashMap<tokio::task::Id, String> = HashMap::new();
+    let mut version = None;
     loop {
-        if !is_held {
-            host.singles.lose();
-        }
-        let write = host.begin_lease_write();
-        let options = SetOptions {
-            ttl: Some(LEASE),
-            refresh: !write.is_visible,
-            prev_value: is_held.then(|| word.clone()),
-            ..SetOptions::default()
-        };
-        let begun = Instant::now();
-        let mut renewal = std::pin::pin!(store.set(&key, word, &options));
-        let prompt = timeout_at(begun + SLOW_RENEWAL, &mut renewal).await;
-        if !matches!(prompt, Ok(Ok(_))) {
-            host.upstreams.suspected.notify_one();
-        }
-        let result = match prompt {
-            Ok(result) => result,
-            Err(_) => renewal.await,
-        };
-        match result {
-            Ok(answer) => {
-                host.renewed.send_replace(Instant::now());
-                host.confirm_lease_write(write, LEASE, answer.event.node.modified_index)
-                    .await;
-                is_held = true;
-                // All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
-                sleep(until_multiple_of(BEAT)).await;
+        let is_new = match observer.refresh(&agent).await {
+            Ok(is_new) => is_new,
+            Err(error) => {
+                tracing::debug!(reason = %error, "the engine does not answer yet");
+                sleep(RETRY_INTERVAL).await;
+                continue;
             }
-            Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
-                is_held = false;
-                if suspected
-                    .replace(Instant::now())
-                    .is_some_and(|last| last.elapsed() < SUSPICION)
-                {
-                    tracing::error!(
-                        host = id,
-                        "another machine is this host of the cluster, too: one is a copy of the other. Run berth leave on the \
-                         copy, and then berth join"
-                    );
-                    sleep(Duration::from_secs(LEASE)).await;
+        };
+        let view = Arc::clone(&views.borrow_and_update());
+        if version.replace(view.version) != Some(view.version) || is_new {
+            agent.records.publish(&view);
+            if agent.identity.as_agent().is_current(&view) {
+                agent
+                    .records
+                    .note_bound(&view, &bound_on(&view, &agent.identity.id));
+            }
+            observer
+                .local
+                .failures
+                .retain(|id, _| view.containers.contains_key(id));
+            let mut taken: BTreeSet<String> = busy.values().cloned().collect();
+            for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
+                let name = if let Step::Prefetch(image) = &step {
+                    image.id.clone()
+                } else {
+                    id.clone()
+                };
+                if busy.len() < AT_ONCE && taken.insert(name.clone()) {
+                    let container = view.containers.get(&id).cloned().unwrap_or_default();
+                    let task = working.spawn(carry_out(Arc::clone(&agent), id, container, step));
+                    busy.insert(task.id(), name);
                 }
             }
-            Err(error) if is_held && error.store_code() == Some(KEY_NOT_FOUND) => is_held = false,
-            Err(error) => {
-                tracing::debug!(error = error.chain(), "the host's lease was not renewed");
-                sleep_until(begun + PAUSE).await;
+        }
+        drop(view);
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            () = agent.events.arrived() => {}
+            Some(ended) = working.join_next_with_id() => {
+                let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), Outcome::default()));
+                observer.learn(&agent, &busy.remove(&task).unwrap_or_default(), outcome);
+                version = None;
             }
         }
     }
 }
 
-/// Tells the others that this process ends and its containers run on.
-pub(crate) async fn step_away(host: &Active) {
-    let options = SetOptions {
-        ttl: Some(STRETCHED),
-        prev_value: Some(host.lease.clone()),
-        ..SetOptions::default()
+async fn carry_out(
+    agent: Arc<AgentState>,
+    id: String,
+    container: berth_scheduler::Container,
+    step: Step,
+) -> Outcome {
+    let done: Result<Vec<String>, ClusterError> = match step {
+        Step::Write(_) if !is_released(&agent, &id).await => return Outcome::default(),
+        Step::Write(transaction) => {
+            let mut views = agent.store.view.clone();
+            views.mark_unchanged();
+            match agent.store.write(&transaction).await {
+                CommitOutcome::Applied => {}
+                CommitOutcome::Rejected => drop(timeout(CONFLICT_TIMEOUT, views.changed()).await),
+                CommitOutcome::Unknown => sleep(RETRY_INTERVAL).await,
+            }
+            return Outcome::default();
+        }
+        Step::Prefetch(image) => {
+            if let Err(error) = images::fetch(&agent, &image, &container).await {
+                tracing::debug!(
+                    image = image.name,
+                    reason = %error,
+                    "the image is not kept ready yet"
+                );
+                sleep(AFTER_PREFETCH).await;
+            }
+            return Outcome::default();
+        }
+        Step::Remove => {
+            if let Err(error) = steps::remove(&agent, &id).await {
+                tracing::warn!(
+                    container = id,
+                    reason = %error,
+                    "a replaced container is still here"
+                );
+                sleep(RETRY_INTERVAL).await;
+            }
+            Ok(Vec::new())
+        }
+        Step::Fetch => steps::fetch(&agent, &container).await.map(|()| Vec::new()),
+        Step::Create => steps::create(&agent, &id, &container).await,
+        Step::Start => steps::start(&agent, &id, &container).await.map(|()| Vec::new()),
     };
-    let mut write = host.begin_lease_write();
-    write.is_visible = false;
-    match host.writer.set(&key("leases", &host.id), AWAY, &options).await {
-        // The next process may shorten the lease to the usual time.
-        Ok(answer) => {
-            host.confirm_lease_write(write, LEASE, answer.event.node.modified_index)
-                .await
-        }
-        Err(error) => tracing::debug!(error = error.chain(), "the host's lease was not stretched"),
+    let failure = done.as_ref().err().map(|error| Failure {
+        placement: container
+            .placement
+            .as_ref()
+            .map_or(0, |placement| placement.index),
+        status: error.status().as_u16(),
+        message: error.to_string(),
+    });
+    Outcome {
+        is_touched: true,
+        failure,
+        warnings: done.unwrap_or_default(),
     }
 }
 
-/// Writes what a host is. One that is not in the cluster any more does not come back by that.
-pub(crate) async fn write_host(
-    store: &EtcdClient,
-    host: &HostDocument,
-    is_new: bool,
-) -> Result<(), SdkError> {
-    let text = serde_json::to_string(host).unwrap_or_default();
-    let options = SetOptions {
-        prev_exist: (!is_new).then_some(true),
-        ..SetOptions::default()
-    };
-    store
-        .set(&key("hosts", &host.id), &text, &options)
-        .await
-        .map(drop)
-}
-
-/// Tells what runs here and what the host has, whenever that changes.
-pub(crate) async fn tell_status(store: EtcdClient, host: Arc<Active>) {
-    let key = key("status", &host.id);
-    let (mut told, mut due) = (None, Instant::now());
-    loop {
-        let is_due = due <= Instant::now();
-        let telling = async {
-            let status = HostStatus {
-                containers: containers(&host).await?,
-                load: load(),
-                memory_free: memory("MemAvailable:"),
-                time: now(),
-                inventory: inventory(&host).await?,
-            };
-            let is_told = told.as_ref().is_some_and(|told: &HostStatus| {
-                let is_same = told.containers == status.containers && told.inventory == status.inventory;
-                // A restored backup has an older status, or none.
-                let is_stored = || {
-                    host.view
-                        .borrow()
-                        .status
-                        .get(&host.id)
-                        .is_some_and(|stored| stored.time == told.time)
-                };
-                is_same && (!is_due || is_stored() && is_as_busy(told, &status, memory("MemTotal:")))
-            });
-            if !is_told {
-                let written = store.set(&key, &text_of(&status), &SetOptions::default()).await;
-                written.map_err(|error| Refusal::unavailable(error.chain()))?;
-                told = Some(status);
-            }
-            Ok::<_, Refusal>(())
-        };
-        if let Err(refusal) = telling.await {
-            tracing::debug!(reason = refusal.message, "the host's containers were not told");
-            sleep(PAUSE).await;
-            continue;
-        }
-        if is_due {
-            due = Instant::now() + until_multiple_of(UPKEEP);
-        }
-        drop(timeout_at(due, host.news.for_status.notified()).await);
-        sleep(QUIET).await;
+/// False while an evicted container may still be registered here: the next host would register it too.
+async fn is_released(agent: &AgentState, id: &str) -> bool {
+    let is_evicted = agent
+        .store
+        .view
+        .borrow()
+        .eviction(&agent.identity.id, id)
+        .is_some();
+    // A later copy on this host has the same keys.
+    if !is_evicted || agent.records.get(id).is_some() {
+        return true;
     }
+    let mut registered = agent.registered.subscribe();
+    let short = id.get(..SHORT_ID).unwrap_or(id);
+    let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
+    timeout(RETRY_INTERVAL, gone).await.is_ok()
 }
 
-/// Whether load and free memory are still about what was told.
-fn is_as_busy(told: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
-    (told.load - now.load).abs() < LOAD_STEP * told.load.max(1.0)
-        && told.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_STEPS
-}
-
-async fn containers(host: &Active) -> Result<Vec<ContainerSummary>, Refusal> {
-    let mut containers: Vec<ContainerSummary> =
-        host.look_up("/containers/json?all=1").await?.unwrap_or_default();
-    for container in &mut containers {
-        // It says how long ago something was, and would change all the time.
-        container.status.clear();
-    }
-    Ok(containers)
-}
-
-async fn inventory(host: &Active) -> Result<Inventory, Refusal> {
-    let images: Vec<ImageSummary> = host.look_up("/images/json").await?.unwrap_or_default();
-    let networks: Vec<NetworkResource> = host.look_up("/networks").await?.unwrap_or_default();
-    let volumes: Value = host.look_up("/volumes").await?.unwrap_or_default();
-    let volumes = volumes["Volumes"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|volume| volume["Name"].as_str());
-    let networks = networks
-        .into_iter()
-        .filter(|network| is_made_network(&network.name));
-    Ok(Inventory {
-        images: images
-            .into_iter()
-            .take(MOST_LISTED)
-            .map(|image| (image.id, image.repo_tags))
-            .collect(),
-        volumes: volumes
-            .filter(|name| !is_anonymous(name))
-            .take(MOST_LISTED)
-            .map(str::to_owned)
-            .collect(),
-        networks: networks
-            .take(MOST_LISTED)
-            .map(|network| (network.id, network.name))
-            .collect(),
-        reserved: host.reserved(),
-    })
-}
-
-/// With thousands of containers the labels go first, then the containers that do not run.
-fn text_of(status: &HostStatus) -> String {
-    let text = |status: &HostStatus| serde_json::to_string(status).unwrap_or_default();
-    let whole = text(status);
-    if whole.len() <= LONGEST {
-        return whole;
-    }
-    let mut less = status.clone();
-    for container in &mut less.containers {
-        container.labels.clear();
-        container.mounts.clear();
-        container.network_settings.networks.clear();
-    }
-    if text(&less).len() > LONGEST {
-        less.containers.retain(|container| container.state == "running");
-    }
-    while text(&less).len() > LONGEST {
-        if less.containers.is_empty() {
-            less.inventory = Inventory::default();
-        }
-        less.containers.truncate(less.containers.len() / 2);
-    }
-    text(&less)
-}
-
-/// Seconds since 1970.
-pub(crate) fn now() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
-}
-
-fn load() -> f64 {
-    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    text.split(' ')
-        .next()
-        .and_then(|first| first.parse().ok())
-        .unwrap_or(0.0)
-}
-
-/// A line of the kernel's account of memory, in bytes.
-pub(crate) fn memory(name: &str) -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    kibibytes.unwrap_or(0) * 1024
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn many_containers_fit_into_a_document() {
-        let container = |number: usize| ContainerSummary {
-            id: format!("{number:064}"),
-            state: if number.is_multiple_of(2) {
-                "running"
-            } else {
-                "exited"
-            }
-            .to_owned(),
-            labels: [("label".to_owned(), "x".repeat(500))].into(),
-            ..ContainerSummary::default()
-        };
-        let of = |count: usize| HostStatus {
-            containers: (0..count).map(container).collect(),
-            ..HostStatus::default()
-        };
-        for count in [0, 100, 2_000, 20_000] {
-            let text = text_of(&of(count));
-            assert!(text.len() <= LONGEST, "{count}: {}", text.len());
-            let read: HostStatus = serde_json::from_str(&text).expect("a document");
-            assert_eq!(read.containers.is_empty(), count == 0);
-        }
-    }
-
-    #[test]
-    fn small_changes_of_load_and_memory_are_no_news() {
-        let status = |(load, memory_free)| HostStatus {
-            load,
-            memory_free,
-            ..HostStatus::default()
-        };
-        for (told, now, is_news) in [
-            ((0.0, 500), (0.15, 490), false),
-            ((0.0, 500), (0.25, 500), true),
-            ((8.0, 500), (9.0, 510), false),
-            ((8.0, 500), (6.0, 500), true),
-            ((0.0, 500), (0.0, 470), true),
-        ] {
-            assert_eq!(
-                !is_as_busy(&status(told), &status(now), 1_000),
-                is_news,
-                "{now:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_host_has_memory() {
-        assert!(memory("MemTotal:") > memory("MemAvailable:"));
-    }
-}
+/// Warnings of the engine, by container.
+type Warnings = BTreeMap<String, Vec<String>>;

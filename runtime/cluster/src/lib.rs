@@ -1,50 +1,46 @@
-//! Hosts that belong together: one store for all of them, and one view of all their containers.
+//! A cluster of hosts: one store for all of them, and one view of all their containers.
 //!
 //! ```text
-//!   docker, berth ──► door (cluster.sock) ──► the engine's socket, here or on the host that has the container
-//!                                                   ▲
-//!   another host ──► entrance (port 2377, TLS) ─────┤    the protocol that the caller names says who answers:
-//!                                                   ├──► joining: a certificate for a token, and new certificates
-//!                                                   └──► the store, for hosts whose own store is only a gateway
+//!   docker, berth ──► router (cluster.sock) ──► the engine's socket, here or on the host that has the container
+//!                                                      ▲
+//!   another host ──► peer server (port 2377, TLS) ─────┤    ALPN selects the service:
+//!                                                      ├──► joining and certificates
+//!                                                      └──► the store, for gateways
 //! ```
 //!
-//! Every host writes its own documents to the store and follows those of all (`state.rs`). Whose store is a member, each host works
-//! out for itself. One host at a time schedules (`schedule.rs`), and the agent of each has its engine run what was placed there
-//! (`copies.rs`); both only carry out what [`berth_scheduler`] decides.
+//! A module imports only from those below it:
 //!
-//! A request for a container goes to the engine of its host as the client sent it, byte by byte, with a connection of its own.
-//! Reading and writing HTTP anew was the alternative; it would have to know each way in which docker's clients turn a connection into
-//! a stream.
+//! | module | job |
+//! |---|---|
+//! | `api` | Docker's `swarm` and `node` routes, and Berth's own |
+//! | `cluster` | `up`, `join` and `leave`; starts and stops the loops below |
+//! | `router` | the cluster socket |
+//! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
+//! | `agent` | runs the containers that are placed on this host |
+//! | `transport` | TLS and HTTP between hosts, calls of engines, the gateway's relay |
+//! | `schedule` | runs this host's scheduler |
+//! | `identity` | this host's id, certificates and files |
+//! | `state` | the cluster's documents in the store |
+//!
+//! `schedule` and `agent` only carry out what [`berth_scheduler`] decides.
+//!
+//! The router forwards a request for a container byte by byte, on a connection of its own. Parsing and writing HTTP again would
+//! have to know each way in which Docker's clients turn a connection into a stream.
 #![forbid(unsafe_code)]
 
 mod agent;
-mod authority;
+mod api;
 mod cluster;
-mod copies;
-mod door;
-mod engines;
-mod entrance;
-mod exchange;
-mod join;
-mod machines;
-mod own_host;
-mod page;
-mod refusal;
-mod relay;
-mod roles;
+mod error;
+mod identity;
+mod membership;
+mod router;
 mod schedule;
-mod singles;
 mod state;
-mod status;
-mod steering;
-mod swarm;
-mod token;
-mod ways;
+mod transport;
 
+pub use api::{Api, check_label};
 pub use cluster::{Cluster, ClusterSettings, is_duplicate, role_of};
-pub use own_host::{OwnHost, own_host};
-pub use refusal::Refusal;
-pub use relay::Relay;
-pub use roles::{Advertised, MemberSettings, StoreHalf, StoreRole, Working};
-pub use steering::check_label;
-pub use swarm::SwarmAnswer;
+pub use error::ClusterError;
+pub use identity::own_host::{OwnHost, own_host};
+pub use membership::roles::{Advertised, MemberSettings, StoreHalf, StoreRole, Working};

@@ -1,287 +1,73 @@
-//! What the hosts have told about themselves and their containers, followed in the store. [`berth_scheduler::keys`] lists the keys.
+//! The cluster's documents in the store: clients to write them, and a view that follows them.
 
-use std::collections::BTreeMap;
-use std::ops::Deref;
+pub(crate) mod commit;
+pub(crate) mod view;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::{EventOrGap, Events, missing_at};
-use berth_scheduler::{State, keys};
-use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
-use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
-use berth_wire::etcd::Node;
-use berth_wire::transaction::Condition;
+use berth_sdk::EtcdClient;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 
-/// Pause after a failure before the store is asked again.
-const PAUSE: Duration = Duration::from_millis(200);
-/// After this time without a word the store is asked anew: the member behind a gateway may have died in silence.
-const PATIENCE: Duration = Duration::from_secs(3);
+use crate::error::ClusterError;
+use view::View;
 
-/// The state, and what this host has seen of its history.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct View {
-    pub(crate) state: State,
-    /// Since when hosts have no lease, as far as it was seen.
-    silent: BTreeMap<String, Instant>,
-    /// The store was read: a host that is not here does not belong to the cluster.
-    pub(crate) is_known: bool,
-}
+/// Timeout of lease renewals and of writes about containers, which are repeated.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for the first read of the state; an election fits in.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Deref for View {
-    type Target = State;
-
-    fn deref(&self) -> &State {
-        &self.state
-    }
-}
-
-impl View {
-    /// The view of a whole listing, which the store made at this index.
-    fn of(listing: Node, index: u64, before: &View) -> View {
-        let mut view = View {
-            silent: before.silent.clone(),
-            is_known: true,
-            ..View::default()
-        };
-        (view.state.index, view.state.version) = (index, before.version + 1);
-        let mut nodes = vec![listing];
-        while let Some(node) = nodes.pop() {
-            if let Some(value) = node.value.filter(|_| !node.dir) {
-                view.state.apply(&node.key, Some(&value), node.modified_index);
-            }
-            nodes.extend(node.nodes);
-        }
-        view.note_silence();
-        view
-    }
-
-    /// What one member has, however old that is. It is for display only.
-    pub(crate) async fn unconfirmed(store: &EtcdClient) -> Option<View> {
-        let listing = store
-            .send(&KeysCall::get(DIRECTORY, true, false, false))
-            .await
-            .ok()?;
-        Some(View {
-            is_known: false,
-            ..View::of(listing.event.node, listing.index, &View::default())
-        })
-    }
-
-    /// A key has this value from now on, or is gone.
-    fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
-        self.state.apply(key, value, index);
-        self.note_silence();
-    }
-
-    fn note_silence(&mut self) {
-        let state = &self.state;
-        self.silent
-            .retain(|id, _| state.hosts.contains_key(id) && state.is_lost(id));
-        for id in state.hosts.keys().filter(|id| state.is_lost(id)) {
-            self.silent.entry(id.clone()).or_insert_with(Instant::now);
-        }
-    }
-
-    /// All labels of a host: those that it was started with, and over them those of operators.
-    pub(crate) fn labels(&self, host: &HostDocument) -> BTreeMap<String, String> {
-        let mut labels = host.labels.clone();
-        labels.extend(
-            self.settings
-                .get(&host.id)
-                .into_iter()
-                .flat_map(|settings| settings.labels.clone()),
-        );
-        labels
-    }
-
-    /// For how long nothing was heard of a host; `None` for one that is there.
-    pub(crate) fn silent_for(&self, id: &str) -> Option<Duration> {
-        self.silent.get(id).map(Instant::elapsed)
-    }
-
-    /// Hosts as people see them, in the order of their names.
-    pub(crate) fn rows(&self, own: &str) -> Vec<HostRow> {
-        let mut rows: Vec<HostRow> = self.hosts.values().map(|host| self.row(host, own)).collect();
-        rows.sort_by(|one, other| one.host.name.cmp(&other.host.name));
-        rows
-    }
-
-    fn row(&self, host: &HostDocument, own: &str) -> HostRow {
-        let status = self.status.get(&host.id);
-        let containers = status.map_or(&[][..], |status| &status.containers);
-        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let running = containers.iter().filter(|container| container.state == "running");
-        HostRow {
-            host: host.clone(),
-            is_own: host.id == own,
-            silent: self.silent_for(&host.id).map(|silent| silent.as_secs()),
-            running: count(running.count()),
-            containers: count(containers.len()),
-            load: status.map_or(0.0, |status| status.load),
-            memory_free: status.map_or(0, |status| status.memory_free),
-            has_vote: None,
-            settings: self
-                .settings
-                .get(&host.id)
-                .map(|settings| (**settings).clone())
-                .unwrap_or_default(),
-        }
-    }
-
-    /// `HOST:PORT` of hosts that have a member of the store, those that are there first.
-    pub(crate) fn members(&self, but: &str) -> Vec<String> {
-        let members = self
-            .hosts
-            .values()
-            .filter(|host| host.is_member && host.id != but);
-        let mut members: Vec<&Arc<HostDocument>> = members.collect();
-        members.sort_by_key(|host| (self.silent.contains_key(&host.id), host.since));
-        members
-            .into_iter()
-            .map(|host| place(&host.address, host.port))
-            .collect()
-    }
-}
-
-/// `HOST:PORT`, with brackets around an address of IPv6.
-pub(crate) fn place(host: &str, port: u16) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
-/// Everything, by a majority: a member that is behind would take the view back in time.
-async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
-    match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
-        Ok(answer) => Ok((answer.event.node, answer.index)),
-        Err(failures) => missing_at(&failures)
-            .map(|index| (Node::default(), index))
-            .ok_or(failures),
-    }
-}
-
-/// The state as a majority of the members confirms it now. Every destructive decision rests on this, not on the followed view,
-/// which may be stale or not yet synced.
 #[derive(Debug)]
-pub(crate) struct Confirmed {
-    view: View,
-    /// The index of [`keys::membership`], if that key exists.
-    membership: Option<u64>,
+pub(crate) struct ClusterStore {
+    /// A client with the hosts' key.
+    pub(crate) client: EtcdClient,
+    /// The same for many small writes.
+    pub(crate) writer: EtcdClient,
+    pub(crate) view: watch::Receiver<Arc<View>>,
 }
 
-impl Deref for Confirmed {
-    type Target = View;
-
-    fn deref(&self) -> &View {
-        &self.view
-    }
-}
-
-impl Confirmed {
-    /// Makes a quorum read.
-    pub(crate) async fn read(store: &EtcdClient) -> Result<Self, SdkError> {
-        let (listing, index) = list(store).await.map_err(Failures::into_error)?;
-        let membership = listing.nodes.iter().find(|node| node.key == keys::membership());
-        Ok(Self {
-            membership: membership.map(|node| node.modified_index),
-            view: View::of(listing, index, &View::default()),
-        })
+impl ClusterStore {
+    /// Also returns the task that keeps the view current.
+    pub(crate) fn new(client: EtcdClient) -> (Self, impl Future<Output = ()> + Send + use<>) {
+        let (views, view) = watch::channel(Arc::default());
+        let following = view::follow(client.clone().keeping_connections(), views);
+        let writer = client.clone().keeping_connections().with_limit(WRITE_TIMEOUT);
+        (Self { client, writer, view }, following)
     }
 
-    /// Holds as long as no host has joined since the read.
-    pub(crate) fn no_host_joined(&self) -> Condition {
-        Condition {
-            key: keys::membership(),
-            prev_exist: self.membership.is_none().then_some(false),
-            prev_index: self.membership,
-            prev_value: None,
+    /// The view as it is now.
+    pub(crate) fn snapshot(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    /// Gives a host that has just started a moment to read the state.
+    pub(crate) async fn until_synced(&self) {
+        self.until(SYNC_TIMEOUT, |view| view.is_known.then_some(())).await;
+    }
+
+    /// An error until the state has been read from a majority: an empty view does not mean that the cluster has nothing.
+    pub(crate) fn require_synced(&self) -> Result<(), ClusterError> {
+        if self.view.borrow().is_known {
+            return Ok(());
         }
-    }
-}
-
-/// Follows the documents for as long as somebody wants to know.
-pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
-    while !views.is_closed() {
-        let (listing, index) = match list(&store).await {
-            Ok(listed) => listed,
-            Err(failures) => {
-                let error = failures.into_error().chain();
-                tracing::debug!(error, "the hosts of the cluster cannot be read");
-                sleep(PAUSE).await;
-                continue;
-            }
-        };
-        let view = View::of(listing, index, &views.borrow());
-        views.send_replace(Arc::new(view));
-        let mut events = Events::new(&store, DIRECTORY, true, Some(index + 1)).streaming(PATIENCE);
-        loop {
-            match events.next().await {
-                Ok(EventOrGap::Event(answer)) => {
-                    let node = answer.event.node;
-                    let is_gone = matches!(
-                        answer.event.action.as_str(),
-                        "delete" | "expire" | "compareAndDelete"
-                    );
-                    let value = node.value.filter(|_| !is_gone);
-                    views.send_modify(|view| {
-                        Arc::make_mut(view).apply(&node.key, value.as_deref(), node.modified_index)
-                    });
-                }
-                // The store may have been restored meanwhile, and have passed the old index again.
-                Ok(EventOrGap::Resumed | EventOrGap::Gap(_)) => break,
-                Err(_) => sleep(PAUSE).await,
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use berth_scheduler::keys::of as key;
-
-    use super::*;
-
-    fn host(id: &str, is_member: bool) -> String {
-        let host = HostDocument {
-            id: id.to_owned(),
-            name: format!("name-{id}"),
-            address: format!("192.0.2.{}", id.len()),
-            port: 2377,
-            is_member,
-            ..HostDocument::default()
-        };
-        serde_json::to_string(&host).expect("a document")
+        Err(ClusterError::unavailable(
+            "this host has not reached a majority of the cluster's store since it started: berth hosts shows which hosts are \
+             silent. The host's own socket works without them",
+        ))
     }
 
-    #[test]
-    fn a_host_without_a_lease_is_silent() {
-        let files = [
-            (key("hosts", "a"), host("a", true)),
-            (key("hosts", "bb"), host("bb", true)),
-            (key("leases", "a"), "x".to_owned()),
-        ];
-        let mut view = View::of(Node::default(), 1, &View::default());
-        for (key, value) in files {
-            view.apply(&key, Some(&value), 2);
-        }
-        assert_eq!(
-            (view.silent_for("a"), view.silent_for("bb").is_some()),
-            (None, true)
-        );
-        assert_eq!(view.members(""), ["192.0.2.1:2377", "192.0.2.2:2377"]);
-        view.apply(&key("leases", "bb"), Some("y"), 3);
-        view.apply(&key("leases", "a"), None, 3);
-        assert_eq!(view.members(""), ["192.0.2.2:2377", "192.0.2.1:2377"]);
-        assert_eq!(view.members("a"), ["192.0.2.2:2377"]);
-        view.apply(&key("hosts", "a"), None, 3);
-        assert_eq!(view.rows("bb").len(), 1);
-        assert!(view.rows("bb")[0].is_own && view.rows("bb")[0].silent.is_none());
-        view.apply(&key("hosts", "c"), Some("not a document"), 3);
-        view.apply("/other", Some("x"), 3);
-        assert_eq!(view.hosts.len(), 1);
+    /// Waits until something is found in the view; none after `limit`, or when the host has left.
+    pub(crate) async fn until<T>(
+        &self,
+        limit: Duration,
+        mut find: impl FnMut(&View) -> Option<T>,
+    ) -> Option<T> {
+        let (mut views, mut found) = (self.view.clone(), None);
+        let waiting = views.wait_for(|view| {
+            found = find(view);
+            found.is_some()
+        });
+        drop(tokio::time::timeout(limit, waiting).await);
+        found
     }
 }

@@ -11,7 +11,7 @@ use crate::rule::Rule;
 use crate::state::Container;
 
 /// Hosts that one reason names; the others are counted.
-const MOST_NAMED: usize = 8;
+const MAX_NAMED: usize = 8;
 
 /// What a host has to be, or should be.
 #[derive(Debug, Clone)]
@@ -41,9 +41,9 @@ pub(crate) struct Demand<'a> {
     /// Containers whose room they may have: themselves, and those that they succeed.
     replaced: Vec<&'a Container>,
     /// Conditions that come before those of the requests.
-    pub(crate) musts: Vec<Check<'a>>,
+    pub(crate) filters: Vec<Check<'a>>,
     /// Wishes that come after the soft rules of the requests, the strongest first.
-    pub(crate) wishes: Vec<Check<'a>>,
+    pub(crate) preferences: Vec<Check<'a>>,
     /// The host only keeps their images ready.
     pub(crate) is_standby: bool,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Choice<'a> {
 
 impl Choice<'_> {
     /// Why no host fits.
-    pub(crate) fn refusal(&self) -> String {
+    pub(crate) fn rejection(&self) -> String {
         format!("no host fits: {}", self.reasons.join("; "))
     }
 }
@@ -81,8 +81,8 @@ impl<'a> Demand<'a> {
         Self {
             members,
             replaced,
-            musts: Vec::new(),
-            wishes: Vec::new(),
+            filters: Vec::new(),
+            preferences: Vec::new(),
             is_standby: false,
         }
     }
@@ -100,7 +100,7 @@ impl<'a> Demand<'a> {
     }
 
     fn conditions(&self) -> Vec<Check<'a>> {
-        let mut checks = self.musts.clone();
+        let mut checks = self.filters.clone();
         checks.extend(self.rules(false));
         checks.extend([Check::Ready, Check::Active, Check::Current]);
         let architectures = self.requests().map(|request| request.image.architecture.as_str());
@@ -188,7 +188,7 @@ impl<'a> Demand<'a> {
                 .status
                 .into_iter()
                 .flat_map(|status| &status.inventory.images);
-            return rule.holds(images.flat_map(|(id, names)| image_words(id, names)));
+            return rule.holds(images.flat_map(|(id, names)| image_references(id, names)));
         }
         let is_of_names = rule.key().eq_ignore_ascii_case("container");
         let is_member = |id: &str| self.members.iter().any(|(own, ..)| *own == id);
@@ -205,14 +205,14 @@ impl<'a> Demand<'a> {
                 .request
                 .as_ref()
                 .and_then(|request| request.create["Labels"][rule.key()].as_str());
-            container_words(is_of_names, id, one.name(), label)
+            container_references(is_of_names, id, one.name(), label)
         });
         let own = account.status.into_iter().flat_map(|status| &status.containers);
         let own = own
             .filter(|one| !ledger.state.containers.contains_key(&one.id))
             .flat_map(|one| {
                 let name = one.names.first().map_or("", |name| name.trim_start_matches('/'));
-                container_words(
+                container_references(
                     is_of_names,
                     &one.id,
                     name,
@@ -224,11 +224,14 @@ impl<'a> Demand<'a> {
 
     /// The smaller, the better.
     fn rank(&self, strategy: Strategy, account: &Account<'a>) -> impl Ord + use<'a> {
-        let copies = self
+        let replicas = self
             .requests()
-            .filter_map(|request| account.copies.get(request.service.as_str()));
+            .filter_map(|request| account.replicas.get(request.service.as_str()));
         let (spread, packed) = match strategy {
-            Strategy::Spread => ((copies.sum::<usize>(), account.fullness(), account.count), (0, 0)),
+            Strategy::Spread => (
+                (replicas.sum::<usize>(), account.fullness(), account.count),
+                (0, 0),
+            ),
             Strategy::Binpack => ((0, 0, 0), (account.fullness(), account.count)),
         };
         let standing_by = if self.is_standby { account.standing_by } else { 0 };
@@ -243,7 +246,7 @@ impl<'a> Demand<'a> {
         let hard = self.conditions().into_iter().map(|check| (check, true));
         let soft = self
             .rules(true)
-            .chain(self.wishes.iter().cloned())
+            .chain(self.preferences.iter().cloned())
             .map(|check| (check, false));
         for (check, is_hard) in hard.chain(soft) {
             let (kept, out): (Vec<_>, Vec<_>) = left
@@ -253,7 +256,7 @@ impl<'a> Demand<'a> {
                 continue;
             }
             may_change |= check.may_change();
-            reasons.push(format!("{}: not {}", check.words(), names(&out)));
+            reasons.push(format!("{}: not {}", check.description(), names(&out)));
             left = kept;
         }
         let strategy = ledger.state.strategy;
@@ -283,9 +286,9 @@ impl Check<'_> {
         )
     }
 
-    fn words(&self) -> String {
+    fn description(&self) -> String {
         match self {
-            Self::Among(words, _) | Self::Outside(words, _) => words.clone(),
+            Self::Among(description, _) | Self::Outside(description, _) => description.clone(),
             Self::Ready => "answers".to_owned(),
             Self::Active => "neither drained nor paused".to_owned(),
             Self::Current => "a version of berth that takes containers".to_owned(),
@@ -319,7 +322,7 @@ fn constraint_holds(rule: &Rule, account: &Account<'_>) -> bool {
 }
 
 /// What an affinity may call an image: its id, its names, and those without their tags.
-fn image_words<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item = &'a str> {
+fn image_references<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item = &'a str> {
     let digits = id.trim_start_matches("sha256:");
     let repositories = names.iter().filter_map(|name| Some(name.rsplit_once(':')?.0));
     let ids = [id, digits, digits.get(..12).unwrap_or(digits)];
@@ -329,18 +332,18 @@ fn image_words<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item = &'a
 }
 
 /// What an affinity compares of a container: its ids and its name, or the value of a label.
-fn container_words<'a>(
+fn container_references<'a>(
     is_of_names: bool,
     id: &'a str,
     name: &'a str,
     label: Option<&'a str>,
 ) -> impl Iterator<Item = &'a str> {
-    let words = if is_of_names {
+    let description = if is_of_names {
         [Some(id), id.get(..12), Some(name)]
     } else {
         [label, None, None]
     };
-    words.into_iter().flatten()
+    description.into_iter().flatten()
 }
 
 fn names(accounts: &[&Account<'_>]) -> String {
@@ -348,15 +351,15 @@ fn names(accounts: &[&Account<'_>]) -> String {
         .iter()
         .map(|account| account.host.name.as_str())
         .collect();
-    if names.len() <= MOST_NAMED {
+    if names.len() <= MAX_NAMED {
         names.sort_unstable();
     }
     some_of(names.into_iter())
 }
 
-fn some_of<'a>(words: impl ExactSizeIterator<Item = &'a str>) -> String {
-    let more = words.len().saturating_sub(MOST_NAMED);
-    let named = words.take(MOST_NAMED).collect::<Vec<_>>().join(", ");
+fn some_of<'a>(description: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let more = description.len().saturating_sub(MAX_NAMED);
+    let named = description.take(MAX_NAMED).collect::<Vec<_>>().join(", ");
     if more == 0 {
         named
     } else {

@@ -22,7 +22,8 @@ pub struct Request {
     /// The image, as it was when the client asked.
     pub image: Image,
     /// What the container takes and shares.
-    pub needs: Needs,
+    #[serde(rename = "needs")]
+    pub requirements: Requirements,
     /// Conditions on the labels of its host.
     pub constraints: Vec<Rule>,
     /// Conditions on the containers and images of its host.
@@ -60,7 +61,7 @@ pub struct Image {
 /// What a container takes of its host, and what it shares with others there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Needs {
+pub struct Requirements {
     /// Memory, processors and the ports that the client named.
     pub reserved: Reserved,
     /// What it has that only its host can give, such as `volume data`.
@@ -89,7 +90,8 @@ pub struct Pin {
     /// The thing.
     pub tie: Tie,
     /// The same for people.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub description: String,
     /// The hosts that had it; none for a volume that is only a name yet.
     pub hosts: Vec<String>,
     /// Nothing uses it yet, so that another host can make it anew.
@@ -111,7 +113,7 @@ pub enum Reschedule {
 
 /// The host of a container. Registrations are written on condition of this very text, so that no field may be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Placement {
     /// The host's id.
     pub host: String,
     /// It begins at 1 and grows with each move.
@@ -146,27 +148,32 @@ pub struct Plan {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The place that the copy was made for.
-    pub place: Place,
+    #[serde(rename = "place")]
+    pub placement: Placement,
     /// The engine has it; until then the host has only taken the task.
-    pub is_made: bool,
+    #[serde(rename = "is_made")]
+    pub is_created: bool,
     /// How the container was last seen, on any host; none before it was first made.
-    pub facts: Option<Facts>,
+    #[serde(rename = "facts")]
+    pub observed: Option<ContainerStatus>,
 }
 
 /// A container as its host sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Facts {
+pub struct ContainerStatus {
     /// Its present name.
     pub name: String,
     /// Whether it runs.
-    pub activity: Activity,
+    #[serde(rename = "activity")]
+    pub run_state: RunState,
     /// Its restart policy would start it after a reboot.
     pub restarts: bool,
     /// It is removed when it ends.
     pub is_temporary: bool,
     /// What it takes and shares now.
-    pub needs: Needs,
+    #[serde(rename = "needs")]
+    pub requirements: Requirements,
     /// Ports of the host that the engine chose for it.
     pub chosen_ports: BTreeSet<String>,
     /// What the engine said when it made the container.
@@ -178,7 +185,7 @@ pub struct Facts {
 /// Whether a container runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Activity {
+pub enum RunState {
     /// It was not started yet.
     #[default]
     Created,
@@ -192,7 +199,8 @@ pub enum Activity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// The index of the place that this is about.
-    pub place: u64,
+    #[serde(rename = "place")]
+    pub placement: u64,
     /// The status of HTTP; below 500 every host would say the same.
     pub status: u16,
     /// The engine's words.
@@ -219,7 +227,7 @@ pub struct Order {
 
 /// Why a request came to nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct Rejection {
     /// The name that it asked for.
     pub name: String,
     /// The status of HTTP for the client.

@@ -12,8 +12,13 @@ use crate::state::State;
 pub fn explain(state: &State) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
     for group in groups(state.containers.iter()) {
-        let words = if_lost(state, &group);
-        fail_over.extend(group.members.iter().map(|member| (member.id, words.clone())));
+        let description = if_lost(state, &group);
+        fail_over.extend(
+            group
+                .members
+                .iter()
+                .map(|member| (member.id, description.clone())),
+        );
     }
     let rows = state.containers.iter().map(|(id, container)| {
         let plan = container.planned();
@@ -37,9 +42,12 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
 
 /// The last refusal of a request for this name.
 #[must_use]
-pub fn explain_refusal(state: &State, name: &str) -> Option<PlacementRow> {
-    let refusals = state.refusals.iter().filter(|(_, refusal)| refusal.name == name);
-    let (id, refusal) = refusals.max_by_key(|(_, refusal)| refusal.index)?;
+pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
+    let rejections = state
+        .rejections
+        .iter()
+        .filter(|(_, refusal)| refusal.name == name);
+    let (id, refusal) = rejections.max_by_key(|(_, refusal)| refusal.index)?;
     Some(PlacementRow {
         id: id.clone(),
         name: name.to_owned(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::documents::{Activity, Facts, Place, Request, Reschedule, Tie};
+use crate::documents::{ContainerStatus, Placement, Request, Reschedule, RunState, Tie};
 use crate::state::{Container, State, Stored};
 
 /// A container that has a place and was made once.
@@ -11,8 +11,8 @@ pub(crate) struct Member<'a> {
     pub(crate) id: &'a str,
     pub(crate) container: &'a Container,
     pub(crate) request: &'a Stored<Request>,
-    pub(crate) place: &'a Stored<Place>,
-    pub(crate) facts: &'a Facts,
+    pub(crate) placement: &'a Stored<Placement>,
+    pub(crate) observed: &'a ContainerStatus,
 }
 
 impl<'a> Member<'a> {
@@ -21,13 +21,13 @@ impl<'a> Member<'a> {
             id,
             container,
             request: container.request.as_ref()?,
-            place: container.place.as_ref()?,
-            facts: container.facts()?,
+            placement: container.placement.as_ref()?,
+            observed: container.observed()?,
         })
     }
 
     pub(crate) fn runs(&self) -> bool {
-        self.facts.activity == Activity::Running
+        self.observed.run_state == RunState::Running
     }
 
     /// Another host starts it when its own is lost.
@@ -35,18 +35,18 @@ impl<'a> Member<'a> {
         if !self.container.is_settled() {
             return self.container.plan.as_ref().is_some_and(|plan| plan.starts);
         }
-        self.runs() && (self.facts.restarts || self.request.reschedule == Reschedule::Always)
+        self.runs() && (self.observed.restarts || self.request.reschedule == Reschedule::Always)
     }
 
     /// Another host starts it when an operator moves it. A `--rm` container belongs to the client that waits for it.
     pub(crate) fn is_handed_over(&self) -> bool {
-        self.fails_over() || self.container.is_settled() && self.runs() && !self.facts.is_temporary
+        self.fails_over() || self.container.is_settled() && self.runs() && !self.observed.is_temporary
     }
 
     /// What keeps it on its host.
     fn bound(&self) -> Option<&'a str> {
         let never = (self.request.reschedule == Reschedule::Never).then_some("reschedule:no");
-        self.facts.needs.bound.as_deref().or(never)
+        self.observed.requirements.bound.as_deref().or(never)
     }
 }
 
@@ -64,9 +64,9 @@ impl<'a> Group<'a> {
 
     /// Its host. A large group moves in several transactions: then the last move counts.
     pub(crate) fn home(&self) -> &'a str {
-        let order = |member: &&Member<'a>| (member.bound().is_some(), member.place.index);
+        let order = |member: &&Member<'a>| (member.bound().is_some(), member.placement.index);
         let last = self.members.iter().max_by_key(order).copied();
-        &last.unwrap_or(self.first()).place.value.host
+        &last.unwrap_or(self.first()).placement.value.host
     }
 
     /// What keeps it on its host.
@@ -78,7 +78,7 @@ impl<'a> Group<'a> {
         Some(if self.members.len() == 1 {
             bound.to_owned()
         } else {
-            format!("{bound} of {}", member.facts.name)
+            format!("{bound} of {}", member.observed.name)
         })
     }
 
@@ -86,7 +86,7 @@ impl<'a> Group<'a> {
     pub(crate) fn is_settled(&self) -> bool {
         let home = self.home();
         let mut members = self.members.iter();
-        members.all(|member| member.container.is_settled() && member.place.host == home)
+        members.all(|member| member.container.is_settled() && member.placement.host == home)
     }
 
     pub(crate) fn fails_over(&self) -> bool {
@@ -98,13 +98,15 @@ impl<'a> Group<'a> {
 pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
     let mut members: Vec<Member<'a>> = containers.filter_map(|(id, one)| Member::of(id, one)).collect();
     members.sort_by_cached_key(|member| member.request.index);
-    let named = members.iter().flat_map(|member| &member.facts.needs.ties);
+    let named = members
+        .iter()
+        .flat_map(|member| &member.observed.requirements.ties);
     let named: BTreeSet<&str> = named.filter_map(Tie::container).collect();
     // Each member points to an older one of its group, and the oldest to itself.
     let mut older: Vec<usize> = (0..members.len()).collect();
     let mut first_with: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, member) in members.iter().enumerate() {
-        let ties = member.facts.needs.ties.iter().filter_map(Tie::id);
+        let ties = member.observed.requirements.ties.iter().filter_map(Tie::id);
         for tie in ties.chain(named.contains(member.id).then_some(member.id)) {
             let other = oldest(&mut older, *first_with.entry(tie).or_insert(at));
             let own = oldest(&mut older, at);

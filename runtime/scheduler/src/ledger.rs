@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
 
-use crate::documents::Activity;
+use crate::documents::RunState;
 use crate::state::{Container, State};
 
 /// Billionths in a processor.
@@ -27,29 +27,34 @@ pub(crate) struct Account<'a> {
     /// Containers that take something of it.
     pub(crate) count: usize,
     /// How many of them each service has.
-    pub(crate) copies: BTreeMap<&'a str, usize>,
+    pub(crate) replicas: BTreeMap<&'a str, usize>,
     /// Containers for which it is the stand-by.
     pub(crate) standing_by: usize,
 }
 
 /// What a container takes while it has not ended: its reservations, and all of its ports.
 pub(crate) fn taken(container: &Container) -> Option<(&Reserved, impl Iterator<Item = &str>)> {
-    let needs = container
-        .needs()
-        .filter(|_| container.activity() != Activity::Ended)?;
+    let requirements = container
+        .requirements()
+        .filter(|_| container.run_state() != RunState::Ended)?;
     let chosen = container
-        .facts()
+        .observed()
         .into_iter()
-        .flat_map(|facts| &facts.chosen_ports);
-    let ports = needs.reserved.ports.iter().chain(chosen);
-    Some((&needs.reserved, ports.map(String::as_str)))
+        .flat_map(|observed| &observed.chosen_ports);
+    let ports = requirements.reserved.ports.iter().chain(chosen);
+    Some((&requirements.reserved, ports.map(String::as_str)))
 }
 
 /// The hosts on which a container counts: that of its place, and that of a copy which may still run.
 pub(crate) fn hosts_of(container: &Container) -> impl Iterator<Item = &str> {
-    let copy = container.report.as_ref().map(|report| report.place.host.as_str());
-    let place = container.host();
-    place.into_iter().chain(copy.filter(|copy| Some(*copy) != place))
+    let instance = container
+        .report
+        .as_ref()
+        .map(|report| report.placement.host.as_str());
+    let placement = container.host();
+    placement
+        .into_iter()
+        .chain(instance.filter(|instance| Some(*instance) != placement))
 }
 
 impl<'a> Account<'a> {
@@ -70,7 +75,7 @@ impl<'a> Account<'a> {
             ports: ports.map(|port| (port.as_str(), 1)).collect(),
             residents: Vec::new(),
             count: running.count(),
-            copies: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             standing_by: 0,
         }
     }
@@ -87,7 +92,7 @@ impl<'a> Account<'a> {
         }
         self.count += 1;
         if let Some(request) = &container.request {
-            *self.copies.entry(&request.value.service).or_default() += 1;
+            *self.replicas.entry(&request.value.service).or_default() += 1;
         }
     }
 

@@ -19,29 +19,29 @@ mod documents;
 mod explain;
 mod group;
 pub mod keys;
+mod lease_clock;
 mod ledger;
 mod rebalance;
 mod reconcile;
 mod rule;
 mod scheduler;
 mod state;
-mod tenure;
 mod writes;
 
 #[cfg(test)]
 mod tests;
 
 pub use documents::{
-    AWAY, Activity, Eviction, Facts, Failure, Image, Needs, Order, Pin, Place, Plan, Refusal, Report,
-    Request, Reschedule, Role, Tie,
+    AWAY, ContainerStatus, Eviction, Failure, Image, Order, Pin, Placement, Plan, Rejection, Report, Request,
+    Requirements, Reschedule, Role, RunState, Tie,
 };
-pub use explain::{explain, explain_refusal};
+pub use explain::{explain, explain_rejection};
 pub use group::bound_on;
+pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_LABEL};
 pub use ledger::reserved_by_host;
 pub use rebalance::rebalance;
-pub use reconcile::{Agent, Local, LocalCopy, Step, is_superseded, may_run};
+pub use reconcile::{Agent, Instance, Local, Step, is_superseded, may_run};
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
 pub use state::{Container, State, Stored};
-pub use tenure::{LeaseWrite, SINGLE_LABEL, Tenure};
 pub use writes::{fence, order, release, retire, submit, withdraw};

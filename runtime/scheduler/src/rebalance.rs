@@ -54,7 +54,9 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
             &ledger,
             group.members.iter().map(|member| (member.id, member.container)),
         );
-        demand.musts.push(Check::Among(String::new(), emptier.collect()));
+        demand
+            .filters
+            .push(Check::Among(String::new(), emptier.collect()));
         let Some(to) = demand.choose(&ledger).host else {
             continue;
         };
@@ -68,7 +70,7 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
             names: group
                 .members
                 .iter()
-                .map(|member| member.facts.name.clone())
+                .map(|member| member.observed.name.clone())
                 .collect(),
             from: state.host_name(from).to_owned(),
             to: state.host_name(to).to_owned(),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use berth_wire::transaction::Transaction;
 
-use crate::documents::{Activity, Facts, Failure, Image, Place, Plan, Report, Request, Tie};
+use crate::documents::{ContainerStatus, Failure, Image, Placement, Plan, Report, Request, RunState, Tie};
 use crate::keys;
 use crate::ledger::taken;
 use crate::state::{Container, State};
@@ -19,20 +19,20 @@ use crate::writes::Writes;
 
 /// A container that this host has made for the cluster. The host keeps a record of it on its disk.
 #[derive(Debug, Clone)]
-pub struct LocalCopy {
+pub struct Instance {
     /// That of the place that it was made for.
     pub generation: u64,
     /// What the client asked for.
     pub request: Arc<Request>,
     /// How it is now; none when a client has removed it.
-    pub facts: Option<Facts>,
+    pub observed: Option<ContainerStatus>,
 }
 
 /// What a host knows of itself.
 #[derive(Debug, Clone, Default)]
 pub struct Local {
     /// By their ids.
-    pub copies: BTreeMap<String, LocalCopy>,
+    pub instances: BTreeMap<String, Instance>,
     /// The last step that failed for each container.
     pub failures: BTreeMap<String, Failure>,
     /// The ids of the engine's images.
@@ -50,7 +50,7 @@ pub enum Step {
     /// Get the image for a container that may move here. A failure is tried again later.
     Prefetch(Image),
     /// Write the record, get the image if need be, and create the container.
-    Make,
+    Create,
     /// Start it.
     Start,
     /// Stop and remove the container if it is there, and drop the record.
@@ -68,26 +68,28 @@ pub struct Agent<'a> {
 
 /// The cluster has given the container to another host, or removed it: this copy is not registered and not shown.
 #[must_use]
-pub fn is_superseded(state: &State, id: &str, copy: &Place) -> bool {
-    let place = state
+pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
+    let placement = state
         .containers
         .get(id)
-        .and_then(|container| container.place.as_deref());
+        .and_then(|container| container.placement.as_deref());
     state
-        .eviction(&copy.host, id)
-        .is_some_and(|eviction| eviction.generation >= copy.generation)
-        || place.is_some_and(|place| place != copy && place.generation >= copy.generation)
+        .eviction(&instance.host, id)
+        .is_some_and(|eviction| eviction.generation >= instance.generation)
+        || placement
+            .is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
 }
 
 /// Whether a copy may start after a reboot: the state is as new as this process's lease, and has the container here.
 #[must_use]
 pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
-    let place = state
+    let placement = state
         .containers
         .get(id)
-        .and_then(|container| container.place.as_deref());
+        .and_then(|container| container.placement.as_deref());
     agent.is_current(state)
-        && place.is_some_and(|place| place.host == agent.host && place.generation == generation)
+        && placement
+            .is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
 }
 
 impl Agent<'_> {
@@ -118,7 +120,7 @@ impl Agent<'_> {
         });
         let ids: BTreeSet<&String> = evicted
             .chain(concerned.map(|(id, _)| id))
-            .chain(local.copies.keys())
+            .chain(local.instances.keys())
             .collect();
         ids.into_iter()
             .filter_map(|id| Some((id.clone(), self.step(state, local, id)?)))
@@ -132,12 +134,12 @@ impl Agent<'_> {
     }
 
     fn step(&self, state: &State, local: &Local, id: &str) -> Option<Step> {
-        let copy = local.copies.get(id);
+        let instance = local.instances.get(id);
         if let Some(eviction) = state.eviction(self.host, id) {
-            let facts = copy.and_then(|copy| copy.facts.as_ref());
-            let is_spared =
-                eviction.is_unmade && facts.is_some_and(|facts| facts.activity != Activity::Created);
-            if !is_spared && copy.is_some_and(|copy| copy.generation <= eviction.generation) {
+            let observed = instance.and_then(|instance| instance.observed.as_ref());
+            let is_spared = eviction.is_unmade
+                && observed.is_some_and(|observed| observed.run_state != RunState::Created);
+            if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
                 return Some(Step::Remove);
             }
             let key = keys::eviction(self.host, id);
@@ -153,8 +155,8 @@ impl Agent<'_> {
         }
         let nothing = Container::default();
         let container = state.containers.get(id).unwrap_or(&nothing);
-        if let Some(copy) = copy.filter(|copy| !self.is_reported(container, copy)) {
-            return Some(self.unknown_copy(state, id, container, copy));
+        if let Some(instance) = instance.filter(|instance| !self.is_reported(container, instance)) {
+            return Some(self.unknown_instance(state, id, container, instance));
         }
         if container.host() == Some(self.host) {
             return self.placed_here(state, local, id, container);
@@ -167,27 +169,29 @@ impl Agent<'_> {
         (is_standby && !local.images.contains(&image.id)).then(|| Step::Prefetch(image.clone()))
     }
 
-    fn is_reported(&self, container: &Container, copy: &LocalCopy) -> bool {
-        let place = container.report.as_ref().map(|report| &report.place);
-        place.is_some_and(|place| place.host == self.host && place.generation == copy.generation)
+    fn is_reported(&self, container: &Container, instance: &Instance) -> bool {
+        let placement = container.report.as_ref().map(|report| &report.placement);
+        placement.is_some_and(|placement| {
+            placement.host == self.host && placement.generation == instance.generation
+        })
     }
 
     /// A copy without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
-    fn unknown_copy(&self, state: &State, id: &str, container: &Container, copy: &LocalCopy) -> Step {
-        let Some(facts) = &copy.facts else {
+    fn unknown_instance(&self, state: &State, id: &str, container: &Container, instance: &Instance) -> Step {
+        let Some(observed) = &instance.observed else {
             return Step::Remove;
         };
-        let other = container.report.as_ref().map(|report| &report.place);
+        let other = container.report.as_ref().map(|report| &report.placement);
         // A later copy wins if it can stand in. One that was made for a restored request has no client to start it.
         let is_later =
-            other.is_some_and(|other| other.generation > copy.generation && !state.is_lost(&other.host));
-        let is_in_use = container.activity() != Activity::Created || facts.activity == Activity::Created;
+            other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
+        let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
         if is_later && is_in_use && container.is_settled() {
             return Step::Remove;
         }
-        let place = Place {
+        let placement = Placement {
             host: self.host.to_owned(),
-            generation: copy.generation,
+            generation: instance.generation,
         };
         let mut writes = self.writes();
         writes
@@ -202,72 +206,73 @@ impl Agent<'_> {
         };
         writes
             .set(keys::container(id, "plan"), &plan)
-            .set(keys::container(id, "place"), &place);
+            .set(keys::container(id, "place"), &placement);
         let report = Report {
-            place,
-            is_made: true,
-            facts: Some(facts.clone()),
+            placement,
+            is_created: true,
+            observed: Some(observed.clone()),
         };
         // The request comes last: without it the scheduler leaves the container alone.
         writes
             .set(keys::container(id, "report"), &report)
-            .set(keys::container(id, "request"), &*copy.request);
+            .set(keys::container(id, "request"), &*instance.request);
         Step::Write(writes.done())
     }
 
     fn placed_here(&self, state: &State, local: &Local, id: &str, container: &Container) -> Option<Step> {
-        let (request, place) = (container.request.as_ref()?, container.place.as_ref()?);
-        let copy = local.copies.get(id).filter(|_| container.is_taken());
-        let is_removed = copy.map_or(container.is_settled(), |copy| copy.facts.is_none());
+        let (request, placement) = (container.request.as_ref()?, container.placement.as_ref()?);
+        let instance = local.instances.get(id).filter(|_| container.is_taken());
+        let is_removed = instance.map_or(container.is_settled(), |instance| instance.observed.is_none());
         if is_removed {
             return Some(Step::Write(
                 self.writes().if_unchanged(id, container).forget(id).done(),
             ));
         }
-        let is_unstarted = copy.is_none_or(|copy| {
-            copy.facts
+        let is_unstarted = instance.is_none_or(|instance| {
+            instance
+                .observed
                 .as_ref()
-                .is_some_and(|facts| facts.activity == Activity::Created)
+                .is_some_and(|observed| observed.run_state == RunState::Created)
         });
         if let Some(failure) = local
             .failures
             .get(id)
-            .filter(|failure| failure.place == place.index && is_unstarted)
+            .filter(|failure| failure.placement == placement.index && is_unstarted)
         {
             let key = keys::container(id, "failure");
-            let is_news = container.failed().is_none();
-            return is_news
+            let is_unreported = container.failed().is_none();
+            return is_unreported
                 .then(|| Step::Write(self.writes().if_placed(id, container).set(key, failure).done()));
         }
         if !container.is_taken() {
             // The old copy is given up as late as can be: its host may come back meanwhile.
-            if container.facts().is_some() && !local.images.contains(&request.image.id) {
+            if container.observed().is_some() && !local.images.contains(&request.image.id) {
                 return Some(Step::Fetch);
             }
             return self.take(state, id, container).map(Step::Write);
         }
-        let Some(facts) = copy.and_then(|copy| copy.facts.as_ref()) else {
+        let Some(observed) = instance.and_then(|instance| instance.observed.as_ref()) else {
             // A new container waits for none that it names: if that has left, the engine says so and the client hears it.
-            let is_next = container.facts().is_none() || self.are_ready(state, local, container, false);
-            return (is_next && !self.is_in_the_way(state, local, container)).then_some(Step::Make);
+            let is_next = container.observed().is_none() || self.are_ready(state, local, container, false);
+            return (is_next && !self.is_in_the_way(state, local, container)).then_some(Step::Create);
         };
         let is_due = is_unstarted && container.plan.as_ref().is_some_and(|plan| plan.starts);
-        let mut facts = facts.clone();
+        let mut observed = observed.clone();
         if is_due {
-            facts.activity = Activity::Running;
-        } else if is_unstarted && container.activity() == Activity::Ended {
+            observed.run_state = RunState::Running;
+        } else if is_unstarted && container.run_state() == RunState::Ended {
             // It had ended before it moved, and the scheduler has kept no room for it.
-            facts.activity = Activity::Ended;
+            observed.run_state = RunState::Ended;
         }
         let is_stale_failure = container.failed().is_some() && !is_unstarted;
-        if container.is_settled() && container.facts() == Some(&facts) && !is_stale_failure {
+        if container.is_settled() && container.observed() == Some(&observed) && !is_stale_failure {
             return (is_due && self.are_ready(state, local, container, true)).then_some(Step::Start);
         }
         // On condition of the last report: one that arrives late would say that a running container was never started.
         let report = Report {
-            place: Place::clone(place),
-            is_made: true,
-            facts: Some(facts),
+            placement: Placement::clone(placement),
+            is_created: true,
+            observed: Some(observed),
         };
         let mut writes = self.writes();
         writes
@@ -281,11 +286,11 @@ impl Agent<'_> {
 
     /// Becomes the host with the copy. From then on the container does not go back to the host before.
     fn take(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
-        let (place, plan) = (container.place.as_ref()?, container.plan.as_ref()?);
+        let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.writes();
         writes.if_unchanged(id, container);
         if let Some(report) = &container.report {
-            let old = &report.place;
+            let old = &report.placement;
             if !plan.is_final {
                 writes.evict_reported(id, report);
             } else if state.eviction(&old.host, id).is_none() {
@@ -297,9 +302,9 @@ impl Agent<'_> {
             }
         }
         let report = Report {
-            place: Place::clone(place),
-            is_made: false,
-            facts: container.facts().cloned(),
+            placement: Placement::clone(placement),
+            is_created: false,
+            observed: container.observed().cloned(),
         };
         Some(writes.set(keys::container(id, "report"), &report).done())
     }
@@ -307,24 +312,33 @@ impl Agent<'_> {
     /// Whether an evicted copy still has the name or a port of a container: the cluster has given those away already.
     fn is_in_the_way(&self, state: &State, local: &Local, container: &Container) -> bool {
         let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
-        let mut copies = evicted.filter_map(|(_, id)| local.copies.get(id)?.facts.as_ref());
-        copies.any(|facts| {
-            let has =
-                |port: &str| facts.needs.reserved.ports.contains(port) || facts.chosen_ports.contains(port);
-            facts.name == container.name() || taken(container).is_some_and(|(_, mut ports)| ports.any(has))
+        let mut instances = evicted.filter_map(|(_, id)| local.instances.get(id)?.observed.as_ref());
+        instances.any(|observed| {
+            let has = |port: &str| {
+                observed.requirements.reserved.ports.contains(port) || observed.chosen_ports.contains(port)
+            };
+            observed.name == container.name() || taken(container).is_some_and(|(_, mut ports)| ports.any(has))
         })
     }
 
     /// Whether the containers that this one names are made, or also started, as far as they move here with it.
     fn are_ready(&self, state: &State, local: &Local, container: &Container, are_started: bool) -> bool {
-        let ties = container.needs().into_iter().flat_map(|needs| &needs.ties);
+        let ties = container
+            .requirements()
+            .into_iter()
+            .flat_map(|requirements| &requirements.ties);
         let mut named = ties
             .filter_map(Tie::container)
             .filter_map(|id| Some((id, state.containers.get(id)?)));
         named.all(|(id, other)| {
-            let facts = local.copies.get(id).and_then(|copy| copy.facts.as_ref());
+            let observed = local
+                .instances
+                .get(id)
+                .and_then(|instance| instance.observed.as_ref());
             let is_due = are_started && other.plan.as_ref().is_some_and(|plan| plan.starts);
-            facts.is_some_and(|facts| other.is_taken() && !(is_due && facts.activity == Activity::Created))
+            observed.is_some_and(|observed| {
+                other.is_taken() && !(is_due && observed.run_state == RunState::Created)
+            })
         })
     }
 }

@@ -63,8 +63,8 @@ impl Rule {
                 .size_limit(LARGEST_PATTERN)
                 .build();
             built.map(Pattern::Regex).map_err(|error| {
-                let words = error.to_string();
-                wrong(words.lines().next_back().unwrap_or_default())
+                let description = error.to_string();
+                wrong(description.lines().next_back().unwrap_or_default())
             })
         };
         let pattern = match value.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')) {

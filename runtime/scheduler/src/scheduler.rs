@@ -29,7 +29,7 @@ const TURN: u64 = 500;
 /// Hosts behind this one in that order wait no longer than it does.
 const LAST_TURN: u64 = 10;
 /// Milliseconds after which a request without an answer shows that the scheduler is gone, though its lease is not.
-const UNANSWERED: u64 = 2_500;
+const SCHEDULER_TIMEOUT: u64 = 2_500;
 
 /// The scheduler of one process.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Scheduler {
     /// What to write now; `now` is in milliseconds of a clock that never goes back. The transactions may be sent in any order, or
     /// at once. Before the next call each must be refused or be in the state; else [`Self::doubt`] has to be called.
     pub fn decide(&mut self, state: &State, now: u64) -> Vec<Transaction> {
-        if self.idle == Some(state.version) && self.next_look().is_none_or(|due| now < due) {
+        if self.idle == Some(state.version) && self.next_wakeup().is_none_or(|due| now < due) {
             return Vec::new();
         }
         self.timers.begin(now);
@@ -98,7 +98,7 @@ impl Scheduler {
 
     /// When [`Self::decide`] is to be called though the state stays the same.
     #[must_use]
-    pub fn next_look(&self) -> Option<u64> {
+    pub fn next_wakeup(&self) -> Option<u64> {
         self.timers.due()
     }
 
@@ -109,8 +109,8 @@ impl Scheduler {
             .as_ref()
             .is_some_and(|role| state.leases.get(&role.host) == Some(&role.lease));
         if is_held {
-            let unanswered = state.containers.values().filter(|one| one.plan.is_none());
-            let asked = unanswered.filter_map(|one| {
+            let unscheduled = state.containers.values().filter(|one| one.plan.is_none());
+            let asked = unscheduled.filter_map(|one| {
                 one.request
                     .as_ref()
                     .filter(|request| request.asked == self.role.host)
@@ -118,7 +118,7 @@ impl Scheduler {
             let oldest = asked.map(|request| request.index).min();
             return oldest.is_some_and(|request| {
                 self.timers
-                    .has_lasted(Timer::Unanswered(term, request), UNANSWERED)
+                    .has_lasted(Timer::Unscheduled(term, request), SCHEDULER_TIMEOUT)
             });
         }
         let own = state.hosts.get(&self.role.host).map(|host| rank(host));

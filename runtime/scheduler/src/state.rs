@@ -11,7 +11,8 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
-    AWAY, Activity, Eviction, Facts, Failure, Needs, Order, Place, Plan, Refusal, Report, Request, Role,
+    AWAY, ContainerStatus, Eviction, Failure, Order, Placement, Plan, Rejection, Report, Request,
+    Requirements, Role, RunState,
 };
 
 /// A document with the index of the write that made it.
@@ -46,7 +47,7 @@ pub struct Container {
     /// What the client asked for.
     pub request: Option<Stored<Request>>,
     /// Its host.
-    pub place: Option<Stored<Place>>,
+    pub placement: Option<Stored<Placement>>,
     /// What else the scheduler says.
     pub plan: Option<Stored<Plan>>,
     /// Its copy.
@@ -60,58 +61,59 @@ pub struct Container {
 impl Container {
     /// How it was last seen; none before it was first made.
     #[must_use]
-    pub fn facts(&self) -> Option<&Facts> {
-        self.report.as_ref()?.facts.as_ref()
+    pub fn observed(&self) -> Option<&ContainerStatus> {
+        self.report.as_ref()?.observed.as_ref()
     }
 
     /// Its present name.
     #[must_use]
     pub fn name(&self) -> &str {
         let asked = self.request.as_ref().map_or("", |request| &request.name);
-        self.facts().map_or(asked, |facts| &facts.name)
+        self.observed().map_or(asked, |observed| &observed.name)
     }
 
     /// What it takes and shares now.
     #[must_use]
-    pub fn needs(&self) -> Option<&Needs> {
-        let asked = self.request.as_ref().map(|request| &request.needs);
-        self.facts().map(|facts| &facts.needs).or(asked)
+    pub fn requirements(&self) -> Option<&Requirements> {
+        let asked = self.request.as_ref().map(|request| &request.requirements);
+        self.observed().map(|observed| &observed.requirements).or(asked)
     }
 
     /// The id of its host.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
-        self.place.as_ref().map(|place| place.host.as_str())
+        self.placement.as_ref().map(|placement| placement.host.as_str())
     }
 
     /// Whether it runs.
     #[must_use]
-    pub fn activity(&self) -> Activity {
-        self.facts().map_or(Activity::Created, |facts| facts.activity)
+    pub fn run_state(&self) -> RunState {
+        self.observed()
+            .map_or(RunState::Created, |observed| observed.run_state)
     }
 
     /// Its host has taken it.
     #[must_use]
     pub fn is_taken(&self) -> bool {
-        let place = self.place.as_deref();
+        let placement = self.placement.as_deref();
         self.report
             .as_ref()
-            .is_some_and(|report| Some(&report.place) == place)
+            .is_some_and(|report| Some(&report.placement) == placement)
     }
 
     /// Its host has made it.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.is_taken() && self.report.as_ref().is_some_and(|report| report.is_made)
+        self.is_taken() && self.report.as_ref().is_some_and(|report| report.is_created)
     }
 
     /// Why its present host could not make or start it.
     #[must_use]
     pub fn failed(&self) -> Option<&Failure> {
-        let place = self.place.as_ref()?;
+        let placement = self.placement.as_ref()?;
         self.failure
             .as_deref()
-            .filter(|failure| failure.place == place.index)
+            .filter(|failure| failure.placement == placement.index)
     }
 
     /// A copy of its plan, to change.
@@ -146,7 +148,7 @@ pub struct State {
     /// By host and container.
     pub evictions: OrdMap<(String, String), Stored<Eviction>>,
     /// By the id that the container would have had.
-    pub refusals: OrdMap<String, Stored<Refusal>>,
+    pub rejections: OrdMap<String, Stored<Rejection>>,
     /// Names that are about to be given.
     pub claimed_names: OrdMap<String, ()>,
 }
@@ -212,7 +214,7 @@ impl State {
                     read(value, index),
                 );
             }
-            "refusals" => put(&mut self.refusals, id, read(value, index)),
+            "refusals" => put(&mut self.rejections, id, read(value, index)),
             "names" => put(&mut self.claimed_names, id, value.map(drop)),
             _ => return,
         }
@@ -226,7 +228,7 @@ impl State {
         let container = self.containers.entry(id.to_owned()).or_default();
         match document {
             "request" => container.request = read(value, index),
-            "place" => container.place = read(value, index),
+            "place" => container.placement = read(value, index),
             "plan" => container.plan = read(value, index),
             "report" => container.report = read(value, index),
             "failure" => container.failure = read(value, index),

@@ -3,7 +3,7 @@
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Order, Place, Report, Request};
+use crate::documents::{Eviction, Order, Placement, Report, Request};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -58,10 +58,10 @@ impl Writes {
 
     /// The container is still there, with the place that was seen.
     pub(crate) fn if_placed(&mut self, id: &str, container: &Container) -> &mut Self {
-        if container.place.is_none() {
+        if container.placement.is_none() {
             self.if_still(keys::container(id, "request"), container.request.as_ref());
         }
-        self.if_still(keys::container(id, "place"), container.place.as_ref())
+        self.if_still(keys::container(id, "place"), container.placement.as_ref())
     }
 
     /// The same, and its copy is as it was seen.
@@ -91,19 +91,19 @@ impl Writes {
     }
 
     /// The copy that was made for this place has to go.
-    pub(crate) fn evict(&mut self, id: &str, place: &Place) -> &mut Self {
-        self.evict_as(id, place, false)
+    pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
+        self.evict_as(id, placement, false)
     }
 
     /// The same for the copy of a report, which may not have been made at all.
     pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
-        self.evict_as(id, &report.place, report.facts.is_none())
+        self.evict_as(id, &report.placement, report.observed.is_none())
     }
 
-    fn evict_as(&mut self, id: &str, place: &Place, is_unmade: bool) -> &mut Self {
-        let generation = place.generation;
+    fn evict_as(&mut self, id: &str, placement: &Placement, is_unmade: bool) -> &mut Self {
+        let generation = placement.generation;
         self.set(
-            keys::eviction(&place.host, id),
+            keys::eviction(&placement.host, id),
             &Eviction {
                 generation,
                 is_unmade,
@@ -179,10 +179,10 @@ pub fn order(id: &str, container: &Container, to: &str) -> Transaction {
 
 /// What has to hold when a host registers its copy of a container.
 #[must_use]
-pub fn fence(id: &str, place: &Place) -> Condition {
+pub fn fence(id: &str, placement: &Placement) -> Condition {
     Condition {
         key: keys::container(id, "place"),
-        prev_value: Some(text(place)),
+        prev_value: Some(text(placement)),
         ..Condition::default()
     }
 }

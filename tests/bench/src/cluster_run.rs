@@ -141,7 +141,7 @@ fn decisions() -> anyhow::Result<[String; 3]> {
             ),
             ..Request::default()
         };
-        request.needs.reserved.memory = 256 << 20;
+        request.requirements.reserved.memory = 256 << 20;
         commit(&mut state, &submit(&format!("{number:064}"), &request));
     }
     let mut scheduler = Scheduler::new(&format!("{:032}", 0), "lease");
@@ -159,7 +159,7 @@ fn decisions() -> anyhow::Result<[String; 3]> {
     let placed = state
         .containers
         .values()
-        .filter(|one| one.place.is_some())
+        .filter(|one| one.placement.is_some())
         .count();
     ensure!(placed == REQUESTS, "{placed} of {REQUESTS} requests were placed");
     let what = "decisions a second, half with a constraint, without the store";

@@ -12,17 +12,20 @@ use http::Method;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::place::{first_address, place, with_port};
+use super::addresses::{first_address, resolve, with_port};
 use super::upkeep::request_members;
-use super::{Cluster, listen, random_word};
-use crate::agent::{now, write_host};
-use crate::authority::{create, new_key};
-use crate::join::{Admission, Applicant, PORT, address_towards, apply, describe, say};
-use crate::own_host::{AUTHORITY, AUTHORITY_KEY, FORMAT, IDENTITY, OwnHost};
-use crate::refusal::Refusal;
-use crate::roles::StoreRole;
-use crate::token::{MOST_ADDRESSES, Token};
-use crate::ways::{Purpose, Ways, fingerprint};
+use super::{Cluster, listen};
+use crate::error::ClusterError;
+use crate::identity::authority::{create, new_key};
+use crate::identity::machine::describe;
+use crate::identity::machine::now;
+use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, FORMAT, IDENTITY, OwnHost};
+use crate::identity::random_id;
+use crate::identity::token::{MAX_ADDRESSES, Token};
+use crate::membership::join::{Admission, Applicant, PORT, address_towards, apply, serve_challenge};
+use crate::membership::roles::StoreRole;
+use crate::state::commit::write_host;
+use crate::transport::tls::{PeerTransport, Purpose, fingerprint};
 use berth_scheduler::keys::of as key;
 
 /// The port of members for each other.
@@ -32,12 +35,12 @@ const TOKEN_TIME: u64 = 86_400;
 /// How long the store may need after its start.
 const STORE_START: Duration = Duration::from_secs(10);
 /// Pause between two tries.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Names of keys in a refusal.
 const NAMED: usize = 5;
 
-fn is_in_one() -> Refusal {
-    Refusal::unavailable(
+fn already_joined() -> ClusterError {
+    ClusterError::unavailable(
         "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
     )
 }
@@ -47,25 +50,25 @@ impl Cluster {
     ///
     /// # Errors
     /// When it belongs to one already, or has no address for others.
-    pub async fn up(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, Refusal> {
+    pub async fn up(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, ClusterError> {
         let _changing = self.changing.lock().await;
-        if self.active().is_some() {
-            return Err(is_in_one());
+        if self.joined().is_some() {
+            return Err(already_joined());
         }
-        let place = place(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
-        let id = random_word()?;
+        let addresses = resolve(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
+        let id = random_id()?;
         let own = OwnHost {
             format: FORMAT,
             name: describe(String::new(), &self.settings.host_name, "", String::new(), 0).name,
-            address: place.address,
-            port: place.port,
-            listen: place.listen,
+            address: addresses.address,
+            port: addresses.port,
+            listen: addresses.listen,
             peer_port: PEER_PORT,
             is_member: true,
-            key: random_word()? + &random_word()?,
+            key: random_id()? + &random_id()?,
             since: now(),
-            entrances: Vec::new(),
-            is_told: !advertise_addr.is_empty(),
+            peers: Vec::new(),
+            is_fixed: !advertise_addr.is_empty(),
             id,
         };
         let listener = listen(&own).await?;
@@ -82,7 +85,7 @@ impl Cluster {
         begun.map(|()| own.id)
     }
 
-    async fn found(&self, own: &OwnHost, listener: TcpListener) -> Result<(), Refusal> {
+    async fn found(&self, own: &OwnHost, listener: TcpListener) -> Result<(), ClusterError> {
         let role = StoreRole::Member(self.member_settings(own, None));
         self.half.change(role).await?;
         self.half.retire_saved_store()?;
@@ -95,24 +98,26 @@ impl Cluster {
 
     /// Waits until this host sees itself among the hosts, with its lease: the next container may be placed here.
     async fn is_seen(&self, own: &OwnHost) -> bool {
-        let Some(active) = self.active() else { return false };
-        let mut view = active.view.clone();
+        let Some(joined) = self.joined() else { return false };
+        let mut view = joined.store.view.clone();
         let seen = view.wait_for(|view| view.is_ready(&own.id));
         let seen = tokio::time::timeout(STORE_START, seen).await;
         seen.is_ok_and(|seen| seen.is_ok())
     }
 
     /// Has the store know this host, as soon as it answers.
-    async fn announce_host(&self) -> Result<(), Refusal> {
-        let Some(active) = self.active() else {
+    async fn announce_host(&self) -> Result<(), ClusterError> {
+        let Some(joined) = self.joined() else {
             return Ok(());
         };
         let begun = Instant::now();
         loop {
-            match write_host(&active.store, &active.document(), true).await {
+            match write_host(&joined.store.client, &joined.identity.document(), true).await {
                 Ok(()) => return Ok(()),
-                Err(error) if begun.elapsed() < STORE_START && error.may_pass() => sleep(PAUSE).await,
-                Err(error) => return Err(Refusal::failed("telling the store of this host", &error)),
+                Err(error) if begun.elapsed() < STORE_START && error.may_pass() => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                Err(error) => return Err(ClusterError::internal("telling the store of this host", &error)),
             }
         }
     }
@@ -130,7 +135,7 @@ impl Cluster {
         .into_iter()
         .filter_map(Result::err)
         {
-            tracing::error!(error = failed.message, "the host could not go back to how it was");
+            tracing::error!(error = %failed, "the host could not go back to how it was");
         }
     }
 
@@ -138,31 +143,36 @@ impl Cluster {
     ///
     /// # Errors
     /// Without a cluster, or when its store does not answer.
-    pub async fn token(&self, is_new: bool) -> Result<String, Refusal> {
-        let active = self.active().ok_or_else(not_in_one)?;
+    pub async fn token(&self, is_new: bool) -> Result<String, ClusterError> {
+        let joined = self.joined().ok_or_else(not_joined)?;
         let (key, away) = (key("tokens", "join"), |error: berth_sdk::SdkError| {
-            Refusal::unavailable(format!("the cluster's store: {}", error.chain()))
+            ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
         });
-        let known = match active.store.get(&key, GetOptions::default()).await {
-            Ok(answer) => answer.event.node.value.filter(|_| !is_new),
+        let known = match joined.store.client.get(&key, GetOptions::default()).await {
+            Ok(response) => response.event.node.value.filter(|_| !is_new),
             Err(error) if error.store_code().is_some() => None,
             Err(error) => return Err(away(error)),
         };
         // Whoever has it may use it for a day from now.
-        let secret = known.map_or_else(random_word, Ok)?;
+        let secret = known.map_or_else(random_id, Ok)?;
         let options = SetOptions {
             ttl: Some(TOKEN_TIME),
             ..SetOptions::default()
         };
-        active.store.set(&key, &secret, &options).await.map_err(away)?;
-        let own = active.own();
-        let mut addresses = active.view.borrow().members(&own.id);
+        joined
+            .store
+            .client
+            .set(&key, &secret, &options)
+            .await
+            .map_err(away)?;
+        let own = joined.identity.own();
+        let mut addresses = joined.store.view.borrow().members(&own.id);
         if own.is_member {
-            addresses.insert(0, crate::state::place(&own.address, own.port));
+            addresses.insert(0, crate::state::view::host_port(&own.address, own.port));
         }
-        addresses.truncate(MOST_ADDRESSES);
+        addresses.truncate(MAX_ADDRESSES);
         Ok(Token {
-            fingerprint: fingerprint(&active.folder)?,
+            fingerprint: fingerprint(&joined.identity.folder)?,
             secret,
             addresses,
         }
@@ -173,10 +183,10 @@ impl Cluster {
     ///
     /// # Errors
     /// What speaks against it, with the next step.
-    pub async fn join(&self, request: &JoinRequest) -> Result<(), Refusal> {
+    pub async fn join(&self, request: &JoinRequest) -> Result<(), ClusterError> {
         let _changing = self.changing.lock().await;
-        if self.active().is_some() {
-            return Err(is_in_one());
+        if self.joined().is_some() {
+            return Err(already_joined());
         }
         let mut token = Token::read(&request.join_token)?;
         if !request.remote_addrs.is_empty() {
@@ -188,7 +198,7 @@ impl Cluster {
         }
         let kept = self.own_keys(request).await?;
         let other = first_address(&token.addresses).await;
-        let place = place(
+        let addresses = resolve(
             &request.listen_addr,
             &request.advertise_addr,
             other,
@@ -196,26 +206,26 @@ impl Cluster {
         )
         .await?;
         let (secret, public_key) = new_key()?;
-        let id = random_word()?;
+        let id = random_id()?;
         let host = describe(
             id,
             &self.settings.host_name,
             &self.settings.version,
-            place.address,
-            place.port,
+            addresses.address,
+            addresses.port,
         );
         let mut own = OwnHost {
             format: FORMAT,
-            listen: place.listen,
+            listen: addresses.listen,
             peer_port: PEER_PORT,
-            is_told: !request.advertise_addr.is_empty(),
+            is_fixed: !request.advertise_addr.is_empty(),
             ..OwnHost::default()
         };
         let listener = listen(&own).await?;
         let applicant = Applicant {
             secret: token.secret.clone(),
             public_key,
-            password: random_word()?,
+            password: random_id()?,
             peer_port: PEER_PORT,
             time: now(),
             host,
@@ -230,7 +240,7 @@ impl Cluster {
             port: admission.host.port,
             since: admission.host.since,
             key: admission.key,
-            entrances: admission.entrances,
+            peers: admission.peers,
             ..own
         };
         let begun = self.enter(&own, listener, kept).await;
@@ -246,8 +256,8 @@ impl Cluster {
         own: &OwnHost,
         listener: TcpListener,
         kept: BTreeMap<String, Node>,
-    ) -> Result<(), Refusal> {
-        check_members(&Ways::open(self.folder.clone())?, &own.entrances).await?;
+    ) -> Result<(), ClusterError> {
+        check_members(&PeerTransport::open(self.folder.clone())?, &own.peers).await?;
         self.half.change(StoreRole::Nothing).await?;
         self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
@@ -257,11 +267,11 @@ impl Cluster {
         self.half.advertise(self.advertised()).await?;
         // It is a host without a member, too; the upkeep tries again.
         if self.is_seen(own).await
-            && let Some(active) = self.active()
-            && let Err(refusal) = self.settle_role(&active).await
+            && let Some(joined) = self.joined()
+            && let Err(error) = self.settle_role(&joined).await
         {
             tracing::warn!(
-                reason = refusal.message,
+                reason = %error,
                 "the store of this host stays a gateway for now"
             );
         }
@@ -271,17 +281,23 @@ impl Cluster {
     /// Takes back the admission of a host that could not join after all, through the hosts that have admitted it.
     async fn withdraw(&self, own: &OwnHost, members: &[String]) {
         self.stop_agents().await;
-        let Ok(ways) = Ways::open(self.folder.clone()) else {
+        let Ok(transport) = PeerTransport::open(self.folder.clone()) else {
             return;
         };
         // Without its document the host is not let in any more, so that goes last. Its lease expires.
         for kind in ["status", "hosts"] {
             let target = format!("/v2/keys{}", key(kind, &own.id));
-            let deleted =
-                request_members(&ways, &own.key, members, (Method::DELETE, &target), String::new()).await;
+            let deleted = request_members(
+                &transport,
+                &own.key,
+                members,
+                (Method::DELETE, &target),
+                String::new(),
+            )
+            .await;
             if let (Err(error), "hosts") = (deleted, kind) {
                 tracing::warn!(
-                    reason = error.message,
+                    reason = %error,
                     "the cluster still lists this host: berth hosts rm {}",
                     own.name
                 );
@@ -290,16 +306,16 @@ impl Cluster {
     }
 
     /// The keys of this host's own store that are to be written to the cluster's. What engines register comes by itself.
-    async fn own_keys(&self, request: &JoinRequest) -> Result<BTreeMap<String, Node>, Refusal> {
+    async fn own_keys(&self, request: &JoinRequest) -> Result<BTreeMap<String, Node>, ClusterError> {
         let options = GetOptions {
             recursive: true,
             ..GetOptions::default()
         };
         let mut found = BTreeMap::new();
         match self.store.get("/", options).await {
-            Ok(answer) => collect(answer.event.node, &self.settings.services, &mut found),
+            Ok(response) => collect(response.event.node, &self.settings.services, &mut found),
             Err(error) => {
-                return Err(Refusal::failed(
+                return Err(ClusterError::internal(
                     "reading the keys of this host's own store",
                     &error,
                 ));
@@ -310,7 +326,7 @@ impl Cluster {
         }
         if !found.is_empty() && !request.drop_keys {
             let named: Vec<&str> = found.keys().take(NAMED).map(String::as_str).collect();
-            return Err(Refusal::wrong(format!(
+            return Err(ClusterError::bad_request(format!(
                 "the store of this host has {} keys of its own ({}{}), and will be the cluster's. Join with --keep-keys to write \
                  them there, where they are free, or with --drop-keys to leave them behind: berth leave brings them back",
                 found.len(),
@@ -321,7 +337,7 @@ impl Cluster {
         Ok(BTreeMap::new())
     }
 
-    async fn copy_keys(&self, kept: BTreeMap<String, Node>) -> Result<(), Refusal> {
+    async fn copy_keys(&self, kept: BTreeMap<String, Node>) -> Result<(), ClusterError> {
         for (key, node) in kept {
             let options = SetOptions {
                 prev_exist: Some(false),
@@ -337,7 +353,7 @@ impl Cluster {
                 .await
             {
                 Err(error) if error.store_code().is_none() => {
-                    return Err(Refusal::failed(
+                    return Err(ClusterError::internal(
                         "writing this host's keys to the cluster's store",
                         &error,
                     ));
@@ -351,13 +367,13 @@ impl Cluster {
 }
 
 /// The host that has admitted this one may have been reached at another address than the one that it advertises.
-async fn check_members(ways: &Ways, members: &[String]) -> Result<(), Refusal> {
+async fn check_members(transport: &PeerTransport, members: &[String]) -> Result<(), ClusterError> {
     for member in members {
-        if ways.call(member, Purpose::Joining).await.is_ok() {
+        if transport.call(member, Purpose::Joining).await.is_ok() {
             return Ok(());
         }
     }
-    Err(Refusal::unavailable(format!(
+    Err(ClusterError::unavailable(format!(
         "the cluster's members advertise addresses that this host does not reach ({}). Open those, or form the cluster with \
          berth up --advertise-addr ADDRESS",
         members.join(", ")
@@ -370,30 +386,30 @@ async fn ask_in(
     applicant: &Applicant,
     listener: &TcpListener,
     other: Option<SocketAddr>,
-) -> Result<Admission, Refusal> {
+) -> Result<Admission, ClusterError> {
     let everywhere = listener.local_addr().map(|address| address.ip());
-    let everywhere = everywhere.map_err(|error| Refusal::failed("listening", &error))?;
+    let everywhere = everywhere.map_err(|error| ClusterError::internal("listening", &error))?;
     let mut peers = TcpListener::bind((everywhere, applicant.peer_port)).await.ok();
     if let Some(Ok(towards)) = other.filter(|_| peers.is_none()).map(address_towards) {
         // The store of this host listens on its loopback as a rule. If it does so everywhere, that is an answer, too.
         peers = TcpListener::bind((towards, applicant.peer_port)).await.ok();
     }
-    let says_at_peers = async {
+    let peer_challenge = async {
         match &peers {
-            Some(peers) => say(peers, &applicant.password).await,
+            Some(peers) => serve_challenge(peers, &applicant.password).await,
             None => std::future::pending().await,
         }
     };
-    let closed = || Err(Refusal::unavailable("the port for other hosts was closed"));
+    let closed = || Err(ClusterError::unavailable("the port for other hosts was closed"));
     tokio::select! {
         admission = apply(token, applicant) => admission,
-        () = say(listener, &applicant.password) => closed(),
-        () = says_at_peers => closed(),
+        () = serve_challenge(listener, &applicant.password) => closed(),
+        () = peer_challenge => closed(),
     }
 }
 
-pub(crate) fn not_in_one() -> Refusal {
-    Refusal::unavailable("This node is not part of a swarm")
+pub(crate) fn not_joined() -> ClusterError {
+    ClusterError::unavailable("This node is not part of a swarm")
 }
 
 /// All files below a node but those that engines write.

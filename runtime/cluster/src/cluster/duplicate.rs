@@ -4,7 +4,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_sdk::EtcdClient;
@@ -14,16 +13,17 @@ use http::Method;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use super::place::is_own;
+use super::addresses::is_own;
 use super::upkeep::request_members;
-use super::{Active, Cluster};
-use crate::exchange::consult;
-use crate::own_host::{Folder, OwnHost};
-use crate::refusal::Refusal;
-use crate::relay::{Relay, Upstreams};
-use crate::roles::StoreRole;
-use crate::state::place;
-use crate::ways::{LONGEST_WAY, Purpose, Ways};
+use super::{Cluster, Joined};
+use crate::error::ClusterError;
+use crate::identity::DUPLICATE;
+use crate::identity::own_host::{Folder, OwnHost};
+use crate::membership::roles::StoreRole;
+use crate::state::view::host_port;
+use crate::transport::http::post_json;
+use crate::transport::relay::{Relay, Upstreams};
+use crate::transport::tls::{CONNECT_TIMEOUT, PeerTransport, Purpose};
 
 /// The file that marks a duplicate, with the address of its original.
 const VERDICT: &str = "duplicate";
@@ -37,15 +37,15 @@ pub async fn is_duplicate(data_dir: &Path, own: &OwnHost) -> bool {
         tracing::error!(original, "{DUPLICATE}");
         return true;
     }
-    let Ok(ways) = Ways::open(folder.clone()) else {
+    let Ok(transport) = PeerTransport::open(folder.clone()) else {
         return false;
     };
     // A copy may have become the host, at another address, while this machine was off.
     let target = format!("/v2/keys{}", berth_scheduler::keys::of("hosts", &own.id));
     let lookup = request_members(
-        &ways,
+        &transport,
         &own.key,
-        &own.entrances,
+        &own.peers,
         (Method::GET, &target),
         String::new(),
     );
@@ -54,7 +54,7 @@ pub async fn is_duplicate(data_dir: &Path, own: &OwnHost) -> bool {
         serde_json::from_str::<HostDocument>(&event.node.value?).ok()
     });
     let address = recorded.as_ref().map_or(&own.address, |host| &host.address);
-    let is_found = answers_as(&ways, (&own.id, ""), address, own.port).await;
+    let is_found = answers_as(&transport, (&own.id, ""), address, own.port).await;
     if is_found {
         remember(&folder, address);
     }
@@ -65,7 +65,7 @@ pub async fn is_duplicate(data_dir: &Path, own: &OwnHost) -> bool {
 fn remember(folder: &Folder, original: &str) {
     if let Err(error) = folder.write(VERDICT, original) {
         tracing::warn!(
-            reason = error.message,
+            reason = %error,
             "the next start has to find the original again"
         );
     }
@@ -74,67 +74,64 @@ fn remember(folder: &Folder, original: &str) {
 
 /// Whether another process answers at an address with the certificate of a host. `lease` tells this process from the others:
 /// behind an address translation it may reach itself.
-async fn answers_as(ways: &Ways, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
+async fn answers_as(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
     if is_own(address) {
         return false;
     }
-    let Ok(stream) = ways.call(&place(address, port), Purpose::Joining).await else {
+    let Ok(stream) = transport.call(&host_port(address, port), Purpose::Joining).await else {
         return false;
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     if certificate.and_then(berth_tls::common_name).as_deref() != Some(id) {
         return false;
     }
-    match consult::<bool>(stream, crate::join::DUPLICATE, &lease, LONGEST_WAY).await {
+    match post_json::<bool>(
+        stream,
+        crate::membership::join::DUPLICATE,
+        &lease,
+        CONNECT_TIMEOUT,
+    )
+    .await
+    {
         Ok(is_other) => is_other,
         // An older version refuses the request.
-        Err(error) => error.status == 403,
+        Err(error) => error.status() == 403,
     }
 }
-
-/// What a duplicate logs, and responds to commands that it refuses.
-const DUPLICATE: &str = "this machine has a copied disk: another machine is the same host of the cluster, so this one takes no \
-    part in it and serves no keys. Run berth leave here, and then berth join";
 
 /// A relay that only this process knows of, and a client for it: the engine must not register the original's containers again.
 pub(super) async fn private_relay(
     own: &OwnHost,
     upstreams: &Arc<Upstreams>,
-) -> Result<(Option<Relay>, EtcdClient), Refusal> {
+) -> Result<(Option<Relay>, EtcdClient), ClusterError> {
     const ACTION: &str = "connecting to the cluster's store";
     if own.is_member {
-        let original = place(&own.address, own.port);
+        let original = host_port(&own.address, own.port);
         upstreams.members.send_modify(|members| members.push(original));
     }
     let listener = TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await;
     let bound = listener.and_then(|listener| Ok((listener.local_addr()?, listener)));
-    let (address, listener) = bound.map_err(|error| Refusal::failed(ACTION, &error))?;
+    let (address, listener) = bound.map_err(|error| ClusterError::internal(ACTION, &error))?;
     let client = EtcdClient::from_list(&format!("http://{address}"));
-    let client = client.map_err(|error| Refusal::failed(ACTION, &error))?;
+    let client = client.map_err(|error| ClusterError::internal(ACTION, &error))?;
     Ok((Some(Relay::serve(vec![listener], upstreams)), client))
 }
 
-impl Active {
+impl Joined {
     /// Whether another machine is this host at that address; then this one is a duplicate from now on.
     pub(super) async fn has_original_at(&self, address: &str) -> bool {
-        let is_found = answers_as(&self.ways, (&self.id, &self.lease), address, self.own().port).await;
+        let is_found = answers_as(
+            &self.transport,
+            (&self.identity.id, &self.identity.lease),
+            address,
+            self.identity.own().port,
+        )
+        .await;
         if is_found {
-            self.duplicate.store(true, Ordering::Relaxed);
-            remember(&self.folder, address);
+            self.identity.mark_duplicate();
+            remember(&self.identity.folder, address);
         }
         is_found
-    }
-
-    pub(crate) fn is_duplicate(&self) -> bool {
-        self.duplicate.load(Ordering::Relaxed)
-    }
-
-    /// An error on a duplicate.
-    pub(crate) fn refuse_on_duplicate(&self) -> Result<(), Refusal> {
-        if self.is_duplicate() {
-            return Err(Refusal::unavailable(DUPLICATE));
-        }
-        Ok(())
     }
 }
 
@@ -152,7 +149,7 @@ impl Cluster {
             self.begin(own, None).await
         };
         if let Err(error) = restarted.await {
-            tracing::error!(error = error.message, "restart berth on this machine");
+            tracing::error!(error = %error, "restart berth on this machine");
         }
     }
 }

@@ -9,12 +9,12 @@ use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
 use tokio::time::{Instant, sleep};
 
-use super::change::not_in_one;
-use super::{Active, Cluster};
-use crate::refusal::Refusal;
-use crate::roles::StoreRole;
-use crate::schedule::is_conflict;
-use crate::state::Confirmed;
+use super::change::not_joined;
+use super::{Cluster, Joined};
+use crate::error::ClusterError;
+use crate::membership::roles::StoreRole;
+use crate::state::commit::is_conflict;
+use crate::state::view::Confirmed;
 
 /// For how long a step is retried: long enough for an election.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,16 +25,18 @@ const MAX_WRITES: usize = 100;
 
 impl Cluster {
     /// Removes another host, which will not come back, or has to join anew.
-    pub(crate) async fn forget(&self, host: &HostDocument, force: bool) -> Result<(), Refusal> {
+    pub(crate) async fn forget(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
         let _changing = self.changing.lock().await;
-        let active = self.active().ok_or_else(not_in_one)?;
+        let joined = self.joined().ok_or_else(not_joined)?;
         let failed = |error: SdkError| {
             let reason = error.chain();
-            Refusal::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
+            ClusterError::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
         };
-        let state = retry(|| Confirmed::read(&active.store)).await.map_err(failed)?;
+        let state = retry(|| Confirmed::read(&joined.store.client))
+            .await
+            .map_err(failed)?;
         if !state.is_lost(&host.id) && !force {
-            return Err(Refusal::wrong(format!(
+            return Err(ClusterError::bad_request(format!(
                 "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
                 host.name
             )));
@@ -45,9 +47,9 @@ impl Cluster {
             .values()
             .any(|other| other.name == host.name && other.id != host.id);
         if host.is_member || !is_name_shared {
-            self.remove_member(&active, &host.name).await?;
+            self.remove_member(&joined, &host.name).await?;
         }
-        retry(|| delete_host(&active.store, &host.id, |_| false))
+        retry(|| delete_host(&joined.store.client, &host.id, |_| false))
             .await
             .map_err(failed)?;
         tracing::info!(host = host.name, "a host was removed from the cluster");
@@ -59,27 +61,28 @@ impl Cluster {
     ///
     /// # Errors
     /// When the other hosts cannot be notified, unless `force` is set.
-    pub async fn leave(&self, force: bool) -> Result<Vec<String>, Refusal> {
+    pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
         let _changing = self.changing.lock().await;
-        let active = self.active().ok_or_else(not_in_one)?;
-        let was_last = match self.deregister(&active).await {
+        let joined = self.joined().ok_or_else(not_joined)?;
+        let was_last = match self.deregister(&joined).await {
             Ok(was_last) => was_last,
             Err(error) if force => {
                 tracing::warn!(
-                    reason = error.message,
+                    reason = %error,
                     "the host leaves without notifying the others"
                 );
                 false
             }
             Err(error) => return Err(error),
         };
-        if active.is_duplicate() {
+        if joined.identity.is_duplicate() {
             // The original has them. Here they would run a second time, under the same ids.
-            for id in active.records.ids() {
-                crate::copies::steps::remove(&active, &id).await?;
+            for id in joined.agent.records.ids() {
+                crate::agent::steps::remove(&joined.agent, &id).await?;
             }
         }
-        let holds_member = active.own().is_member || self.half.has_saved_store() || self.half.was_removed();
+        let holds_member =
+            joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
         // The last host keeps the cluster's keys.
         if holds_member && !was_last {
             self.fall_back(StoreRole::Restored).await;
@@ -87,7 +90,7 @@ impl Cluster {
             self.fall_back(StoreRole::Alone).await;
             self.half.retire_saved_store()?;
         }
-        let containers = if active.is_duplicate() {
+        let containers = if joined.identity.is_duplicate() {
             "the placed containers of its original were removed here, and their volumes kept"
         } else {
             "its containers go on"
@@ -107,33 +110,33 @@ impl Cluster {
     }
 
     /// Removes this host from the cluster's store; true if it was the last one.
-    async fn deregister(&self, active: &Arc<Active>) -> Result<bool, Refusal> {
+    async fn deregister(&self, joined: &Arc<Joined>) -> Result<bool, ClusterError> {
         let no_majority = |error: SdkError| {
-            Refusal::unavailable(format!(
+            ClusterError::unavailable(format!(
                 "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
                  other hosts have removed it or are gone for good: berth leave --force",
                 error.chain()
             ))
         };
-        if active.is_duplicate() {
+        if joined.identity.is_duplicate() {
             return Ok(false);
         }
-        let state = retry(|| Confirmed::read(&active.store))
+        let state = retry(|| Confirmed::read(&joined.store.client))
             .await
             .map_err(no_majority)?;
-        let own = active.own();
+        let own = joined.identity.own();
         if let Some(recorded) = state.hosts.get(&own.id)
-            && active.has_original_at(&recorded.address).await
+            && joined.has_original_at(&recorded.address).await
         {
             return Ok(false);
         }
         let is_last = state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_last {
             check_remaining_members(&state, &own.id)?;
-            self.remove_member(active, &own.name).await.map_err(|error| {
-                Refusal::unavailable(format!("the host stays in its cluster: {}", error.message))
+            self.remove_member(joined, &own.name).await.map_err(|error| {
+                ClusterError::unavailable(format!("the host stays in its cluster: {error}"))
             })?;
-            self.become_gateway(active).await?;
+            self.become_gateway(joined).await?;
         }
         self.stop_agents().await;
         let deleted = if is_last {
@@ -141,18 +144,23 @@ impl Cluster {
                 conditions: vec![state.no_host_joined()],
                 writes: vec![delete_tree(DIRECTORY.to_owned())],
             };
-            active.store.transaction(&transaction).await.map(drop)
+            joined.store.client.transaction(&transaction).await.map(drop)
         } else {
             // Its containers become its own: otherwise they would keep running here, and be started elsewhere too.
-            retry(|| delete_host(&active.store, &own.id, |id| active.records.get(id).is_some())).await
+            retry(|| {
+                delete_host(&joined.store.client, &own.id, |id| {
+                    joined.agent.records.get(id).is_some()
+                })
+            })
+            .await
         };
         let Err(error) = deleted else { return Ok(is_last) };
-        let agents = self.start_agents(active);
+        let agents = self.start_agents(joined);
         if let Some(running) = self.running().as_mut() {
             running.agents = agents;
         }
         Err(if is_last && is_conflict(&error) {
-            Refusal::unavailable(
+            ClusterError::unavailable(
                 "the host stays in its cluster, which another host has just joined: try again",
             )
         } else {
@@ -160,7 +168,7 @@ impl Cluster {
             let kept: String = kept
                 .map(|path| format!(" Its member's data is kept in {}.", path.display()))
                 .collect();
-            Refusal::unavailable(format!(
+            ClusterError::unavailable(format!(
                 "the store has not confirmed that this host has left: {}.{kept} If berth hosts on another host still lists it, \
                  repeat the command; otherwise: berth leave --force",
                 error.chain()
@@ -170,7 +178,7 @@ impl Cluster {
 }
 
 /// A member may leave only if the others have a majority without it.
-fn check_remaining_members(state: &Confirmed, own: &str) -> Result<(), Refusal> {
+fn check_remaining_members(state: &Confirmed, own: &str) -> Result<(), ClusterError> {
     let others = state
         .hosts
         .values()
@@ -180,7 +188,7 @@ fn check_remaining_members(state: &Confirmed, own: &str) -> Result<(), Refusal> 
         return Ok(());
     }
     let names: Vec<&str> = lost.iter().map(|host| host.name.as_str()).collect();
-    Err(Refusal::unavailable(format!(
+    Err(ClusterError::unavailable(format!(
         "the host stays in its cluster: without it the store would have no majority. First start or remove (berth hosts rm) \
          the silent members: {}",
         names.join(", ")

@@ -9,31 +9,31 @@ use berth_sdk::MembersError;
 use berth_wire::cluster::HostDocument;
 use tokio::time::{Instant, sleep};
 
-use super::{Active, Cluster};
-use crate::agent::write_host;
-use crate::authority::HOST;
-use crate::exchange::consult;
-use crate::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
-use crate::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
-use crate::refusal::Refusal;
-use crate::relay::Relay;
-use crate::roles::{MemberSettings, StoreRole, places, should_be_member, to_replace};
-use crate::state::place;
-use crate::ways::Purpose;
+use super::{Cluster, Joined};
+use crate::error::ClusterError;
+use crate::identity::authority::HOST;
+use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
+use crate::membership::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
+use crate::membership::roles::{MemberSettings, StoreRole, should_be_member, to_replace, vacancies};
+use crate::state::commit::write_host;
+use crate::state::view::host_port;
+use crate::transport::http::post_json;
+use crate::transport::relay::Relay;
+use crate::transport::tls::Purpose;
 
 /// Longest wait until the others have removed a member: another one may have to get a vote and to lead first.
 const LEAVING: Duration = Duration::from_secs(15);
 /// Pause between two tries.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait for the authority's key.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn failed(error: MembersError) -> Refusal {
+fn failed(error: MembersError) -> ClusterError {
     match error {
         MembersError::Refused { message, .. } => {
-            Refusal::unavailable(format!("the members of the cluster's store: {message}"))
+            ClusterError::unavailable(format!("the members of the cluster's store: {message}"))
         }
-        MembersError::Unanswered(failures) => Refusal::unavailable(format!(
+        MembersError::Unanswered(failures) => ClusterError::unavailable(format!(
             "the cluster's store does not answer: {}",
             failures.into_error().chain()
         )),
@@ -42,7 +42,7 @@ fn failed(error: MembersError) -> Refusal {
 
 /// Where the other members reach this one.
 fn peer_url(own: &OwnHost) -> String {
-    format!("https://{}", place(&own.address, own.peer_port))
+    format!("https://{}", host_port(&own.address, own.peer_port))
 }
 
 fn settings(
@@ -81,17 +81,17 @@ impl Cluster {
     }
 
     /// Makes the store of this host a member if the cluster wants one more. One change at a time: the caller sees to it.
-    pub(super) async fn settle_role(&self, active: &Arc<Active>) -> Result<(), Refusal> {
-        let own = active.own();
-        let is_wanted = !own.is_member && should_be_member(&active.view.borrow(), &own.id);
+    pub(super) async fn settle_role(&self, joined: &Arc<Joined>) -> Result<(), ClusterError> {
+        let own = joined.identity.own();
+        let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
         if !is_wanted {
             return Ok(());
         }
-        self.fetch_authority(active).await?;
+        self.fetch_authority(joined).await?;
         let url = peer_url(&own);
-        let members = active.store.members().await.map_err(failed)?;
+        let members = joined.store.client.members().await.map_err(failed)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
-        if !is_known && places(&active.view.borrow(), members.len()) == 0 {
+        if !is_known && vacancies(&joined.store.view.borrow(), members.len()) == 0 {
             // Another host was faster, and has not told so yet.
             return Ok(());
         }
@@ -113,12 +113,18 @@ impl Cluster {
                 // An earlier try was cut short.
                 is_added = true;
             } else {
-                active.store.remove_member(&member.id).await.map_err(failed)?;
+                joined
+                    .store
+                    .client
+                    .remove_member(&member.id)
+                    .await
+                    .map_err(failed)?;
             }
         }
         if !is_added {
-            active
+            joined
                 .store
+                .client
                 .add_member(std::slice::from_ref(&url))
                 .await
                 .map_err(failed)?;
@@ -126,12 +132,12 @@ impl Cluster {
         others.push(format!("{}={url}", own.name));
         let settings = self.member_settings(&own, Some(others.join(",")));
         self.stop_relay().await;
-        if let Err(refusal) = self.half.change(StoreRole::Member(settings)).await {
+        if let Err(error) = self.half.change(StoreRole::Member(settings)).await {
             self.half.change(StoreRole::Nothing).await?;
-            self.start_relay(active).await?;
-            return Err(refusal);
+            self.start_relay(joined).await?;
+            return Err(error);
         }
-        active.change_own(|own| own.is_member = true)?;
+        joined.identity.change_own(|own| own.is_member = true)?;
         if let Some(running) = self.running().as_ref() {
             running
                 .store_at
@@ -139,24 +145,24 @@ impl Cluster {
         }
         tracing::info!("the store of this host is a member of the cluster's now");
         // The upkeep tells it again if this fails.
-        drop(write_host(&active.store, &active.document(), false).await);
+        drop(write_host(&joined.store.client, &joined.identity.document(), false).await);
         Ok(())
     }
 
     /// Takes the place of a member that has been silent for long. The store goes on without that one first: a new member counts
     /// towards the majority before it has caught up. [`Self::settle_role`] does the rest.
-    pub(super) async fn replace_lost_member(&self, active: &Active) -> Result<(), Refusal> {
-        let view = Arc::clone(&active.view.borrow());
-        let Some(lost) = to_replace(&view, &active.id, self.settings.replace_member_after) else {
+    pub(super) async fn replace_lost_member(&self, joined: &Joined) -> Result<(), ClusterError> {
+        let view = joined.store.snapshot();
+        let Some(lost) = to_replace(&view, &joined.identity.id, self.settings.replace_member_after) else {
             return Ok(());
         };
-        self.remove_member(active, &lost.name).await?;
+        self.remove_member(joined, &lost.name).await?;
         let document = HostDocument {
             is_member: false,
             ..lost.clone()
         };
-        let written = write_host(&active.store, &document, false).await;
-        written.map_err(|error| Refusal::unavailable(error.chain()))?;
+        let written = write_host(&joined.store.client, &document, false).await;
+        written.map_err(|error| ClusterError::unavailable(error.chain()))?;
         tracing::warn!(
             host = lost.name,
             "a host has been silent for too long: another one takes its place in the store"
@@ -165,18 +171,18 @@ impl Cluster {
     }
 
     /// Goes on as a gateway when the others have replaced the member of this host.
-    pub(super) async fn give_way(&self, active: &Active) -> Result<(), Refusal> {
+    pub(super) async fn step_down(&self, joined: &Joined) -> Result<(), ClusterError> {
         if !self.half.was_removed() {
             return Ok(());
         }
         tracing::warn!("the other members have removed this one: the host is a gateway now");
-        self.become_gateway(active).await
+        self.become_gateway(joined).await
     }
 
     /// Goes on without the member of this host, which was removed from the store.
-    pub(super) async fn become_gateway(&self, active: &Active) -> Result<(), Refusal> {
-        active.change_own(|own| own.is_member = false)?;
-        active.folder.remove_file(AUTHORITY_KEY)?;
+    pub(super) async fn become_gateway(&self, joined: &Joined) -> Result<(), ClusterError> {
+        joined.identity.change_own(|own| own.is_member = false)?;
+        joined.identity.folder.remove_file(AUTHORITY_KEY)?;
         if let Some(running) = self.running().as_ref() {
             running.store_at.send_replace(None);
         }
@@ -188,11 +194,11 @@ impl Cluster {
         {
             return Ok(());
         }
-        self.start_relay(active).await
+        self.start_relay(joined).await
     }
 
-    async fn start_relay(&self, active: &Active) -> Result<(), Refusal> {
-        let relay = Relay::start(&self.half.addresses(), &active.upstreams).await?;
+    async fn start_relay(&self, joined: &Joined) -> Result<(), ClusterError> {
+        let relay = Relay::start(&self.half.addresses(), &joined.upstreams).await?;
         if let Some(running) = self.running().as_mut() {
             running.relay = Some(relay);
         }
@@ -208,40 +214,41 @@ impl Cluster {
     }
 
     /// Members take hosts in, and need the authority's key for that.
-    async fn fetch_authority(&self, active: &Active) -> Result<(), Refusal> {
-        if active.folder.read(AUTHORITY_KEY).is_ok() {
+    async fn fetch_authority(&self, joined: &Joined) -> Result<(), ClusterError> {
+        if joined.identity.folder.read(AUTHORITY_KEY).is_ok() {
             return Ok(());
         }
-        let members = active.view.borrow().members(&active.id);
-        let mut last = Refusal::unavailable("no host with a member of the store is known");
+        let members = joined.store.view.borrow().members(&joined.identity.id);
+        let mut last = ClusterError::unavailable("no host with a member of the store is known");
         for member in members {
-            match active.ways.call(&member, Purpose::Joining).await {
+            match joined.transport.call(&member, Purpose::Joining).await {
                 Ok(stream) => {
-                    let granted: Granted = consult(stream, GET_AUTHORITY_KEY, &(), ANSWER).await?;
-                    return active.folder.write(AUTHORITY_KEY, &granted.text);
+                    let granted: Granted =
+                        post_json(stream, GET_AUTHORITY_KEY, &(), RESPONSE_TIMEOUT).await?;
+                    return joined.identity.folder.write(AUTHORITY_KEY, &granted.text);
                 }
-                Err(error) => last = Refusal::failed(&format!("calling {member}"), &error),
+                Err(error) => last = ClusterError::internal(&format!("calling {member}"), &error),
             }
         }
         Err(last)
     }
 
     /// Has the others go on without a member. If it is the only one with a vote, another one gets a vote first.
-    pub(super) async fn remove_member(&self, active: &Active, name: &str) -> Result<(), Refusal> {
+    pub(super) async fn remove_member(&self, joined: &Joined, name: &str) -> Result<(), ClusterError> {
         self.odd_voters.store(false, Ordering::Relaxed);
         let begun = Instant::now();
         let removed = loop {
             let removing = async {
-                let members = active.store.members().await?;
+                let members = joined.store.client.members().await?;
                 match members.iter().find(|member| member.name == name) {
-                    Some(member) => active.store.remove_member(&member.id).await,
+                    Some(member) => joined.store.client.remove_member(&member.id).await,
                     None => Ok(()),
                 }
             };
             match removing.await {
                 Ok(()) => break Ok(()),
                 Err(error) if begun.elapsed() > LEAVING => break Err(failed(error)),
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
             }
         };
         self.odd_voters.store(true, Ordering::Relaxed);

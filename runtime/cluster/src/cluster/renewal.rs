@@ -11,23 +11,23 @@ use berth_tls::{public_key, validity};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
-use super::Active;
-use crate::agent::now;
-use crate::authority::{AUTHORITY_RENEWED_BEFORE, Pair, RENEWED_BEFORE, new_key};
-use crate::exchange::consult;
-use crate::join::{Granted, RENEW, Renewal};
-use crate::own_host::{AUTHORITY, AUTHORITY_KEY, IDENTITY};
-use crate::refusal::Refusal;
-use crate::ways::holds_for;
+use super::Joined;
+use crate::error::ClusterError;
+use crate::identity::authority::{AUTHORITY_RENEWED_BEFORE, Pair, RENEWED_BEFORE, new_key};
+use crate::identity::machine::now;
+use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, IDENTITY};
+use crate::membership::join::{Granted, RENEW, Renewal};
+use crate::transport::http::post_json;
+use crate::transport::tls::holds_for;
 
 /// Longest wait for a new certificate.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 
-fn first(text: &str) -> Result<CertificateDer<'static>, Refusal> {
+fn first(text: &str) -> Result<CertificateDer<'static>, ClusterError> {
     CertificateDer::from_pem_slice(text.as_bytes())
-        .map_err(|error| Refusal::failed("reading a certificate", &error))
+        .map_err(|error| ClusterError::internal("reading a certificate", &error))
 }
 
 fn lasts(text: &str, time: Duration) -> bool {
@@ -35,67 +35,80 @@ fn lasts(text: &str, time: Duration) -> bool {
 }
 
 /// The authority, if this host has its key.
-fn own_authority(active: &Active) -> Option<Pair> {
+fn own_authority(joined: &Joined) -> Option<Pair> {
     Some(Pair {
-        key: active.folder.read(AUTHORITY_KEY).ok()?,
-        certificate: active.folder.read(AUTHORITY).ok()?,
+        key: joined.identity.folder.read(AUTHORITY_KEY).ok()?,
+        certificate: joined.identity.folder.read(AUTHORITY).ok()?,
     })
 }
 
 /// Replaces the authority's certificate by another one for the same key.
-fn adopt(active: &Active, certificate: &str) -> Result<(), Refusal> {
-    if public_key(&first(certificate)?) != public_key(&first(&active.folder.read(AUTHORITY)?)?) {
-        return Err(Refusal::wrong("the new certificate is that of another authority"));
+fn adopt(joined: &Joined, certificate: &str) -> Result<(), ClusterError> {
+    if public_key(&first(certificate)?) != public_key(&first(&joined.identity.folder.read(AUTHORITY)?)?) {
+        return Err(ClusterError::bad_request(
+            "the new certificate is that of another authority",
+        ));
     }
-    active.folder.write(AUTHORITY, certificate)?;
+    joined.identity.folder.write(AUTHORITY, certificate)?;
     tracing::info!("the cluster's authority has a new certificate");
-    active.ways.reload()
+    joined.transport.reload()
 }
 
 /// Gets the host a new certificate when its own ends soon, or is not followed by the authority's present one.
-pub(super) async fn renew(active: &Active, is_agreed: &mut bool) -> Result<(), Refusal> {
-    let (authority, shown) = (active.folder.read(AUTHORITY)?, active.folder.read(IDENTITY)?);
+pub(super) async fn renew(joined: &Joined, is_agreed: &mut bool) -> Result<(), ClusterError> {
+    let (authority, shown) = (
+        joined.identity.folder.read(AUTHORITY)?,
+        joined.identity.folder.read(IDENTITY)?,
+    );
     let has_ended = !lasts(&authority, Duration::ZERO);
     if !has_ended && lasts(&shown, RENEWED_BEFORE) && shown.ends_with(&authority) {
         return Ok(());
     }
     if validity(&first(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
-        return Err(Refusal::unavailable(
+        return Err(ClusterError::unavailable(
             "the clock of this host is older than its cluster",
         ));
     }
     let (key, public_key) = new_key()?;
-    let mut chain = match own_authority(active) {
+    let mut chain = match own_authority(joined) {
         Some(mut own) => {
             if has_ended {
                 own.certificate = own.renewed()?;
             }
-            own.sign(&active.id, &public_key)?
+            own.sign(&joined.identity.id, &public_key)?
         }
-        None => ask(active, &first(&authority)?, public_key).await?,
+        None => ask(joined, &first(&authority)?, public_key).await?,
     };
     let signer = chain.split_off(chain.rfind(BEGIN).unwrap_or(chain.len()));
     *is_agreed &= signer == authority;
     if has_ended {
-        adopt(active, &signer)?;
+        adopt(joined, &signer)?;
     }
     let authority = if has_ended { signer } else { authority };
-    active.folder.write(IDENTITY, &(key + &chain + &authority))?;
+    joined
+        .identity
+        .folder
+        .write(IDENTITY, &(key + &chain + &authority))?;
     tracing::info!("this host has a new certificate");
-    active.ways.reload()
+    joined.transport.reload()
 }
 
-async fn ask(active: &Active, authority: &CertificateDer<'_>, public_key: String) -> Result<String, Refusal> {
+async fn ask(
+    joined: &Joined,
+    authority: &CertificateDer<'_>,
+    public_key: String,
+) -> Result<String, ClusterError> {
     let renewal = Renewal { public_key };
-    let mut last = Refusal::unavailable("no host could be asked for a new certificate");
-    for place in active.own().entrances {
-        let granted: Result<Granted, Refusal> = match active.ways.call_to_renew(&place, authority).await {
-            Ok(stream) => consult(stream, RENEW, &renewal, ANSWER).await,
-            Err(error) => Err(Refusal::failed(&format!("calling {place}"), &error)),
-        };
+    let mut last = ClusterError::unavailable("no host could be asked for a new certificate");
+    for endpoint in joined.identity.own().peers {
+        let granted: Result<Granted, ClusterError> =
+            match joined.transport.call_to_renew(&endpoint, authority).await {
+                Ok(stream) => post_json(stream, RENEW, &renewal, RESPONSE_TIMEOUT).await,
+                Err(error) => Err(ClusterError::internal(&format!("calling {endpoint}"), &error)),
+            };
         match granted {
             Ok(granted) => return Ok(granted.text),
-            Err(refusal) => last = refusal,
+            Err(error) => last = error,
         }
     }
     Err(last)
@@ -103,22 +116,22 @@ async fn ask(active: &Active, authority: &CertificateDer<'_>, public_key: String
 
 /// Takes the authority's certificate that the store has. When that one ends soon, the first member to see it puts a new one there.
 /// The store is asked once, and again when there is a reason.
-pub(super) async fn agree_on_authority(active: &Active, is_agreed: &mut bool) -> Result<(), Refusal> {
-    let known = active.folder.read(AUTHORITY)?;
+pub(super) async fn agree_on_authority(joined: &Joined, is_agreed: &mut bool) -> Result<(), ClusterError> {
+    let known = joined.identity.folder.read(AUTHORITY)?;
     let is_due = !lasts(&known, AUTHORITY_RENEWED_BEFORE);
-    if *is_agreed && !is_due || !active.view.borrow().is_known {
+    if *is_agreed && !is_due || !joined.store.view.borrow().is_known {
         return Ok(());
     }
     let key = keys::of("authority", "certificate");
-    let away = |error: berth_sdk::SdkError| Refusal::unavailable(error.chain());
-    let stored = match active.writer.get(&key, GetOptions::default()).await {
-        Ok(answer) => Some(answer.event.node),
+    let away = |error: berth_sdk::SdkError| ClusterError::unavailable(error.chain());
+    let stored = match joined.store.writer.get(&key, GetOptions::default()).await {
+        Ok(response) => Some(response.event.node),
         Err(error) if error.is_store_refusal() => None,
         Err(error) => return Err(away(error)),
     };
     let index = stored.as_ref().map(|node| node.modified_index);
     let stored = stored.and_then(|node| node.value);
-    let agreed = match (stored, own_authority(active)) {
+    let agreed = match (stored, own_authority(joined)) {
         (Some(stored), _) if lasts(&stored, AUTHORITY_RENEWED_BEFORE) => stored,
         (_, Some(own)) => {
             let new = if is_due { own.renewed()? } else { own.certificate };
@@ -127,13 +140,18 @@ pub(super) async fn agree_on_authority(active: &Active, is_agreed: &mut bool) ->
                 prev_exist: index.is_none().then_some(false),
                 ..SetOptions::default()
             };
-            active.writer.set(&key, &new, &options).await.map_err(away)?;
+            joined
+                .store
+                .writer
+                .set(&key, &new, &options)
+                .await
+                .map_err(away)?;
             new
         }
         (_, None) => return Ok(()),
     };
     if agreed != known {
-        adopt(active, &agreed)?;
+        adopt(joined, &agreed)?;
     }
     *is_agreed = true;
     Ok(())

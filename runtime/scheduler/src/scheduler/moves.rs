@@ -11,18 +11,18 @@ use berth_wire::cluster::Availability;
 use super::round::Round;
 use super::timers::Timer;
 use crate::choice::{Check, Choice, Demand};
-use crate::documents::{Place, Plan};
+use crate::documents::{Placement, Plan};
 use crate::group::{Group, Member};
 use crate::keys;
 use crate::writes::Writes;
 
 /// Containers of one transaction. The store takes 100 conditions and writes; a container needs seven at most.
-const MOST_MOVED: usize = 13;
+const MAX_MOVES: usize = 13;
 /// Milliseconds after which a host tries again that could not make a container, where no other one fits.
 const RETRY: u64 = 5_000;
 
 impl<'a> Round<'a, '_> {
-    pub(super) fn see_to_group(&mut self, group: &Group<'a>) {
+    pub(super) fn reconcile_group(&mut self, group: &Group<'a>) {
         let (state, home) = (self.state, group.home());
         let is_settled = group.is_settled();
         if !is_settled {
@@ -45,7 +45,7 @@ impl<'a> Round<'a, '_> {
         {
             return self.avoid_failure(group, *member);
         }
-        if group.members.iter().any(|member| member.place.host != home) {
+        if group.members.iter().any(|member| member.placement.host != home) {
             return self.gather(group);
         }
         if !is_settled {
@@ -75,12 +75,12 @@ impl<'a> Round<'a, '_> {
 
     /// The host that still has all copies of a group that was placed elsewhere, if it is back.
     fn returned_holder(&self, group: &Group<'a>) -> Option<&'a str> {
-        let holder = intact_copy(&group.first())?.host.as_str();
+        let holder = intact_instance(&group.first())?.host.as_str();
         let has_all = group
             .members
             .iter()
-            .all(|member| intact_copy(member).is_some_and(|copy| copy.host == holder));
-        let is_elsewhere = group.members.iter().any(|member| member.place.host != holder);
+            .all(|member| intact_instance(member).is_some_and(|instance| instance.host == holder));
+        let is_elsewhere = group.members.iter().any(|member| member.placement.host != holder);
         (has_all && is_elsewhere && self.state.is_ready(holder)).then_some(holder)
     }
 
@@ -123,14 +123,18 @@ impl<'a> Round<'a, '_> {
                     .insert(0, format!("moved from {name}, which was lost"));
                 self.relocate(group, host, &choice.reasons);
             }
-            None => self.wait(group, &format!("waits: {}", choice.refusal())),
+            None => self.wait(group, &format!("waits: {}", choice.rejection())),
         }
     }
 
     /// The containers of a host that an operator has removed went with it.
     fn forget(&mut self, group: &Group<'a>) {
         let home = group.home();
-        for member in group.members.iter().filter(|member| member.place.host == home) {
+        for member in group
+            .members
+            .iter()
+            .filter(|member| member.placement.host == home)
+        {
             let mut writes = self.writes();
             writes.if_missing(keys::of("hosts", home));
             self.send(writes.retire(member.id, member.container));
@@ -138,7 +142,7 @@ impl<'a> Round<'a, '_> {
     }
 
     /// A new host: one that has not failed, with the same ports, and with the images at hand.
-    fn choose_for(&self, group: &Group<'a>, musts: Vec<Check<'a>>) -> Choice<'a> {
+    fn choose_for(&self, group: &Group<'a>, filters: Vec<Check<'a>>) -> Choice<'a> {
         let plans = || {
             group
                 .members
@@ -146,13 +150,16 @@ impl<'a> Round<'a, '_> {
                 .filter_map(|member| member.container.plan.as_ref())
         };
         let mut demand = self.demand_of(group);
-        demand.musts = musts;
+        demand.filters = filters;
         let failed = plans()
             .flat_map(|plan| plan.value.failed.keys())
             .map(String::as_str);
-        let chosen = group.members.iter().flat_map(|member| &member.facts.chosen_ports);
+        let chosen = group
+            .members
+            .iter()
+            .flat_map(|member| &member.observed.chosen_ports);
         let standby = plans().map(|plan| plan.value.standby.as_str());
-        demand.wishes = vec![
+        demand.preferences = vec![
             Check::Outside("has not failed with it".to_owned(), failed.collect()),
             Check::Ports(chosen.map(String::as_str).collect()),
             Check::Images,
@@ -171,19 +178,21 @@ impl<'a> Round<'a, '_> {
             .filter_map(|member| member.container.plan.as_ref());
         let failed = plans
             .flat_map(|plan| plan.value.failed.keys())
-            .chain([&member.place.value.host]);
+            .chain([&member.placement.value.host]);
         let others = Check::Outside(message.to_owned(), failed.map(String::as_str).collect());
         let choice = self.choose_for(group, vec![others]);
         if let Some(host) = choice.host.filter(|_| group.bound().is_none()) {
             return self.relocate(group, host, &choice.reasons);
         }
-        let is_due = self.timers.has_lasted(Timer::Failed(member.place.index), RETRY);
+        let is_due = self
+            .timers
+            .has_lasted(Timer::Failed(member.placement.index), RETRY);
         // All that have failed try again at once, so that a group does not wait once for each member.
         for member in &group.members {
             match member.container.failed() {
                 Some(_) if is_due => self.retry(member),
                 Some(failure) => {
-                    let host = self.state.host_name(&member.place.host);
+                    let host = self.state.host_name(&member.placement.host);
                     let waits = format!("waits: {host} tries again: {}", failure.message);
                     self.replan(member.id, member.container, |plan| plan.waits = waits);
                 }
@@ -201,7 +210,7 @@ impl<'a> Round<'a, '_> {
         writes
             .if_placed(member.id, member.container)
             .set(keys::container(member.id, "plan"), &plan);
-        self.send(writes.set(keys::container(member.id, "place"), &**member.place));
+        self.send(writes.set(keys::container(member.id, "place"), &**member.placement));
     }
 
     /// The first transactions of a move were written and the others were not.
@@ -218,7 +227,7 @@ impl<'a> Round<'a, '_> {
             Some(host) => self.relocate(group, host, &choice.reasons),
             None => self.wait(
                 group,
-                &format!("waits to be on one host with its group: {}", choice.refusal()),
+                &format!("waits to be on one host with its group: {}", choice.rejection()),
             ),
         }
     }
@@ -239,12 +248,12 @@ impl<'a> Round<'a, '_> {
             self.drop_orders(group);
             return self.rest(group, &stays);
         }
-        let mut musts = vec![Check::Outside("another host".to_owned(), vec![home])];
-        musts.extend(to.map(|to| Check::Among("the host that was asked for".to_owned(), vec![to])));
-        let mut choice = self.choose_for(group, musts);
+        let mut filters = vec![Check::Outside("another host".to_owned(), vec![home])];
+        filters.extend(to.map(|to| Check::Among("the host that was asked for".to_owned(), vec![to])));
+        let mut choice = self.choose_for(group, filters);
         let Some(host) = choice.host else {
             self.drop_orders(group);
-            return self.rest(group, &choice.refusal());
+            return self.rest(group, &choice.rejection());
         };
         self.mark_moving(group);
         if !group
@@ -275,13 +284,15 @@ impl<'a> Round<'a, '_> {
             .account(group.home())
             .into_iter()
             .flat_map(|account| &account.residents);
-        let unmade = residents.filter(|(_, container)| container.facts().is_none());
-        let mut ties = unmade
-            .filter_map(|(_, container)| container.needs())
-            .flat_map(|needs| &needs.ties);
+        let uncreated = residents.filter(|(_, container)| container.observed().is_none());
+        let mut ties = uncreated
+            .filter_map(|(_, container)| container.requirements())
+            .flat_map(|requirements| &requirements.ties);
         ties.any(|tie| {
             let mut members = group.members.iter();
-            members.any(|member| member.facts.needs.ties.contains(tie) || tie.container() == Some(member.id))
+            members.any(|member| {
+                member.observed.requirements.ties.contains(tie) || tie.container() == Some(member.id)
+            })
         })
     }
 
@@ -322,15 +333,15 @@ impl<'a> Round<'a, '_> {
     }
 
     fn find_standby(&mut self, group: &Group<'a>) -> Option<&'a str> {
-        let place = group.first().place.index;
-        self.timers.may_search(place, self.state).then_some(())?;
+        let placement = group.first().placement.index;
+        self.timers.may_search(placement, self.state).then_some(())?;
         let mut demand = self.demand_of(group);
         demand
-            .musts
+            .filters
             .push(Check::Outside(String::new(), vec![group.home()]));
         demand.is_standby = true;
         let Some(host) = demand.choose(self.ledger()).host else {
-            self.timers.found_no_standby(place);
+            self.timers.found_no_standby(placement);
             return None;
         };
         self.ledger_mut().account_mut(host)?.standing_by += group.members.len();
@@ -355,7 +366,7 @@ impl<'a> Round<'a, '_> {
 
     fn wait(&mut self, group: &Group<'a>, waits: &str) {
         for member in &group.members {
-            if let Some(copy) = self.stranded_copy(member) {
+            if let Some(instance) = self.stranded_instance(member) {
                 let plan = Plan {
                     is_final: true,
                     ..member.container.planned()
@@ -364,7 +375,7 @@ impl<'a> Round<'a, '_> {
                 writes
                     .if_unchanged(member.id, member.container)
                     .set(keys::container(member.id, "plan"), &plan);
-                self.send(writes.evict(member.id, copy));
+                self.send(writes.evict(member.id, instance));
             } else {
                 self.replan(member.id, member.container, |plan| {
                     waits.clone_into(&mut plan.waits)
@@ -375,10 +386,11 @@ impl<'a> Round<'a, '_> {
 
     /// An old copy on a host that is back, of a member whose new host was lost before it took over. The group cannot return,
     /// since other members have moved, and no new host is there to evict the copy.
-    fn stranded_copy(&self, member: &Member<'a>) -> Option<&'a Place> {
-        let is_stranded =
-            |copy: &&Place| self.state.is_ready(&copy.host) && self.state.is_lost(&member.place.host);
-        intact_copy(member).filter(is_stranded)
+    fn stranded_instance(&self, member: &Member<'a>) -> Option<&'a Placement> {
+        let is_stranded = |instance: &&Placement| {
+            self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host)
+        };
+        intact_instance(member).filter(is_stranded)
     }
 
     /// Gives the members that are elsewhere a place on a host.
@@ -388,21 +400,21 @@ impl<'a> Round<'a, '_> {
         let moved: Vec<&Member<'a>> = group
             .members
             .iter()
-            .filter(|member| member.place.host != host)
+            .filter(|member| member.placement.host != host)
             .collect();
         let lost = moved
             .iter()
-            .map(|member| member.place.value.host.as_str())
+            .map(|member| member.placement.value.host.as_str())
             .filter(|from| state.is_lost(from));
         if lost.filter(|from| !self.unregister(from)).count() > 0 {
             return;
         }
         let is_failover = state.is_lost(group.home());
         let demand = self.demand_of(group);
-        for members in moved.chunks(MOST_MOVED) {
+        for members in moved.chunks(MAX_MOVES) {
             let mut writes = self.writes_to(host);
             for member in members {
-                let chosen = Check::Ports(member.facts.chosen_ports.iter().map(String::as_str).collect());
+                let chosen = Check::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
                 let account = self.ledger().account(host);
                 let plan = Plan {
                     reasons: reasons.to_vec(),
@@ -422,7 +434,7 @@ impl<'a> Round<'a, '_> {
     }
 
     fn write_move(&self, writes: &mut Writes, member: &Member<'a>, host: &str, mut plan: Plan) {
-        let (id, container, from) = (member.id, member.container, &member.place.host);
+        let (id, container, from) = (member.id, member.container, &member.placement.host);
         let before = container.planned();
         writes.if_unchanged(id, container);
         let is_lost = self.state.is_lost(from);
@@ -431,10 +443,10 @@ impl<'a> Round<'a, '_> {
         }
         // A host that is there removes its copy before the next one takes over.
         let evicts = !is_lost && container.is_taken();
-        let back = intact_copy(member).filter(|copy| copy.host == host);
-        let place = back.cloned().unwrap_or_else(|| Place {
+        let back = intact_instance(member).filter(|instance| instance.host == host);
+        let placement = back.cloned().unwrap_or_else(|| Placement {
             host: host.to_owned(),
-            generation: member.place.generation + 1,
+            generation: member.placement.generation + 1,
         });
         plan.from.clone_from(from);
         plan.is_final = evicts || before.is_final && !container.is_taken();
@@ -444,9 +456,9 @@ impl<'a> Round<'a, '_> {
         }
         writes
             .set(keys::container(id, "plan"), &plan)
-            .set(keys::container(id, "place"), &place);
+            .set(keys::container(id, "place"), &placement);
         if evicts {
-            writes.evict(id, member.place);
+            writes.evict(id, member.placement);
         }
         if container.order.is_some() {
             writes.delete(keys::container(id, "order"));
@@ -455,12 +467,12 @@ impl<'a> Round<'a, '_> {
 }
 
 /// The place of a member's copy, if that was made and nothing has evicted it.
-fn intact_copy<'a>(member: &Member<'a>) -> Option<&'a Place> {
+fn intact_instance<'a>(member: &Member<'a>) -> Option<&'a Placement> {
     let container = member.container;
     let is_evicted = !container.is_taken() && container.plan.as_ref().is_some_and(|plan| plan.is_final);
     let report = container
         .report
         .as_ref()
-        .filter(|report| report.is_made && !is_evicted)?;
-    Some(&report.value.place)
+        .filter(|report| report.is_created && !is_evicted)?;
+    Some(&report.value.placement)
 }

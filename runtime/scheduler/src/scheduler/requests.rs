@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::round::Round;
 use super::timers::Timer;
 use crate::choice::{Check, Demand};
-use crate::documents::{Pin, Place, Plan, Refusal, Request, Tie};
+use crate::documents::{Pin, Placement, Plan, Rejection, Request, Tie};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -14,7 +14,7 @@ const GRACE: u64 = 1_000;
 /// Milliseconds after which a host that has not taken a new container is passed over: it may be dead with its lease still running.
 const UNTAKEN: u64 = 2_000;
 /// Seconds for which `berth why` can tell of a refusal.
-const REFUSAL_TTL: u64 = 3_600;
+const REJECTION_TTL: u64 = 3_600;
 
 const CONFLICT: u16 = 409;
 const SERVER_ERROR: u16 = 500;
@@ -38,9 +38,9 @@ fn note_user<'a>(users: &mut Users<'a>, id: &'a str, container: &'a Container, h
         .map(|pin| &pin.tie)
         .filter(|tie| matches!(tie, Tie::Volume(_)));
     for tie in container
-        .needs()
+        .requirements()
         .into_iter()
-        .flat_map(|needs| &needs.ties)
+        .flat_map(|requirements| &requirements.ties)
         .chain(volumes)
     {
         users.entry(tie).or_default().push((id, host));
@@ -48,13 +48,13 @@ fn note_user<'a>(users: &mut Users<'a>, id: &'a str, container: &'a Container, h
 }
 
 impl<'a> Round<'a, '_> {
-    pub(super) fn see_to_requests(&mut self) {
+    pub(super) fn schedule_requests(&mut self) {
         let state = self.state;
-        let unmade = state
+        let uncreated = state
             .containers
             .iter()
-            .filter(|(_, container)| container.facts().is_none());
-        let mut waiting: Vec<Waiting<'a>> = unmade
+            .filter(|(_, container)| container.observed().is_none());
+        let mut waiting: Vec<Waiting<'a>> = uncreated
             .filter_map(|(id, container)| {
                 Some(Waiting {
                     id,
@@ -79,9 +79,9 @@ impl<'a> Round<'a, '_> {
                 return;
             }
             let holder = *names.entry(&one.request.value.name).or_insert(one.id);
-            let host = match &one.container.place {
-                Some(place) => self.see_to_placed(one, place, &users),
-                None if self.is_name_free(one, holder) => self.place(one, &users),
+            let host = match &one.container.placement {
+                Some(placement) => self.reconcile_placed(one, placement, &users),
+                None if self.is_name_free(one, holder) => self.place_first(one, &users),
                 None => None,
             };
             if let Some(host) = host {
@@ -103,36 +103,36 @@ impl<'a> Round<'a, '_> {
             } else {
                 holder
             };
-            self.refuse(one, CONFLICT, Refusal::name_in_use(name, holder));
+            self.reject(one, CONFLICT, Rejection::name_in_use(name, holder));
         }
         false
     }
 
     /// A host has been chosen, and has not made it yet. Returns another one.
-    fn see_to_placed(
+    fn reconcile_placed(
         &mut self,
         one: Waiting<'a>,
-        place: &'a Stored<Place>,
+        placement: &'a Stored<Placement>,
         users: &Users<'a>,
     ) -> Option<&'a str> {
-        let host = self.state.host_name(&place.host);
+        let host = self.state.host_name(&placement.host);
         // What shares something with others may have drawn them to its host.
         let is_free = one.request.pins.is_empty();
         let (status, why) = match one.container.failed() {
             Some(failure) => (failure.status, failure.message.clone()),
-            None if self.state.is_lost(&place.host) => {
+            None if self.state.is_lost(&placement.host) => {
                 (UNAVAILABLE, format!("host {host} has fallen silent"))
             }
             None if is_free && !one.container.is_taken() => {
                 self.timers
-                    .has_lasted(Timer::Untaken(place.index), UNTAKEN)
+                    .has_lasted(Timer::Untaken(placement.index), UNTAKEN)
                     .then_some(())?;
                 (UNAVAILABLE, format!("host {host} does not answer"))
             }
             None => return None,
         };
         let mut plan = one.container.planned();
-        plan.failed.insert(place.host.clone(), why.clone());
+        plan.failed.insert(placement.host.clone(), why.clone());
         if is_free && status >= SERVER_ERROR {
             let mut demand = self.demand(one, users)?;
             let accounts = self
@@ -141,22 +141,22 @@ impl<'a> Round<'a, '_> {
                 .iter()
                 .map(|account| account.host.id.as_str());
             let failed = accounts.filter(|host| plan.failed.contains_key(*host)).collect();
-            demand.musts.push(Check::Outside(why.clone(), failed));
+            demand.filters.push(Check::Outside(why.clone(), failed));
             let choice = demand.choose(self.ledger());
             if let Some(host) = choice.host {
                 plan.reasons = choice.reasons;
-                return Some(self.write_place(one, host, &plan));
+                return Some(self.write_placement(one, host, &plan));
             }
         }
         // A slow host is better than none.
-        if one.container.failed().is_some() || self.state.is_lost(&place.host) {
-            self.refuse(one, status, why);
+        if one.container.failed().is_some() || self.state.is_lost(&placement.host) {
+            self.reject(one, status, why);
         }
         None
     }
 
     /// Chooses the first host.
-    fn place(&mut self, one: Waiting<'a>, users: &Users<'a>) -> Option<&'a str> {
+    fn place_first(&mut self, one: Waiting<'a>, users: &Users<'a>) -> Option<&'a str> {
         let Some(demand) = self.demand(one, users) else {
             let waits = "waits for containers that it belongs to, which move";
             self.replan(one.id, one.container, |plan| waits.clone_into(&mut plan.waits));
@@ -165,7 +165,7 @@ impl<'a> Round<'a, '_> {
         let choice = demand.choose(self.ledger());
         let Some(host) = choice.host else {
             if !choice.may_change || self.timers.has_lasted(Timer::Unfit(one.request.index), GRACE) {
-                self.refuse(one, CONFLICT, choice.refusal());
+                self.reject(one, CONFLICT, choice.rejection());
             }
             return None;
         };
@@ -173,7 +173,7 @@ impl<'a> Round<'a, '_> {
             reasons: choice.reasons,
             ..Plan::default()
         };
-        Some(self.write_place(one, host, &plan))
+        Some(self.write_placement(one, host, &plan))
     }
 
     /// What a request wants of a host; none while containers move that it has to be with.
@@ -185,15 +185,20 @@ impl<'a> Round<'a, '_> {
                 return None;
             }
             let hosts: BTreeSet<&str> = found.iter().map(|(_, host)| *host).collect();
-            let seen = || Check::Among(pin.words.clone(), pin.hosts.iter().map(String::as_str).collect());
+            let seen = || {
+                Check::Among(
+                    pin.description.clone(),
+                    pin.hosts.iter().map(String::as_str).collect(),
+                )
+            };
             if !hosts.is_empty() {
                 demand
-                    .musts
-                    .push(Check::Among(pin.words.clone(), hosts.into_iter().collect()));
+                    .filters
+                    .push(Check::Among(pin.description.clone(), hosts.into_iter().collect()));
             } else if pin.is_soft {
-                demand.wishes.push(seen());
+                demand.preferences.push(seen());
             } else {
-                demand.musts.push(seen());
+                demand.filters.push(seen());
             }
         }
         Some(demand)
@@ -218,31 +223,36 @@ impl<'a> Round<'a, '_> {
             .collect()
     }
 
-    fn write_place(&mut self, one: Waiting<'a>, host: &'a str, plan: &Plan) -> &'a str {
-        let place = Place {
+    fn write_placement(&mut self, one: Waiting<'a>, host: &'a str, plan: &Plan) -> &'a str {
+        let placement = Placement {
             host: host.to_owned(),
-            generation: one.container.place.as_ref().map_or(0, |place| place.generation) + 1,
+            generation: one
+                .container
+                .placement
+                .as_ref()
+                .map_or(0, |placement| placement.generation)
+                + 1,
         };
         let mut writes = self.writes_to(host);
         writes.if_unchanged(one.id, one.container);
         writes.set(keys::container(one.id, "plan"), plan);
-        self.send(writes.set(keys::container(one.id, "place"), &place));
+        self.send(writes.set(keys::container(one.id, "place"), &placement));
         host
     }
 
-    fn refuse(&mut self, one: Waiting<'a>, status: u16, message: String) {
-        let refusal = Refusal {
+    fn reject(&mut self, one: Waiting<'a>, status: u16, message: String) {
+        let rejection = Rejection {
             name: one.request.name.clone(),
             status,
             message,
         };
         let mut writes = self.writes();
-        writes.set_for(keys::of("refusals", one.id), &refusal, REFUSAL_TTL);
+        writes.set_for(keys::of("refusals", one.id), &rejection, REJECTION_TTL);
         self.send(writes.retire(one.id, one.container));
     }
 }
 
-impl Refusal {
+impl Rejection {
     /// Docker's words for a name that another container has.
     #[must_use]
     pub fn name_in_use(name: &str, holder: &str) -> String {

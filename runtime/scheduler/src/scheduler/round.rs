@@ -14,7 +14,7 @@ use crate::state::{Container, State};
 use crate::writes::Writes;
 
 /// Transactions of one round; the rest is decided in the next one.
-const MOST_TRANSACTIONS: usize = 1_000;
+const MAX_TRANSACTIONS: usize = 1_000;
 
 /// What a round knows and has decided. Room that it frees is not given away before the next round: the store may refuse that move.
 #[derive(Debug)]
@@ -53,13 +53,13 @@ impl<'a, 't> Round<'a, 't> {
     }
 
     pub(super) fn decide(mut self) -> Vec<Transaction> {
-        self.see_to_evictions();
+        self.collect_evictions();
         self.unregister_lost_hosts();
         for group in groups(self.state.containers.iter()) {
-            self.see_to_group(&group);
+            self.reconcile_group(&group);
         }
-        self.see_to_requests();
-        self.transactions.truncate(MOST_TRANSACTIONS);
+        self.schedule_requests();
+        self.transactions.truncate(MAX_TRANSACTIONS);
         self.transactions
     }
 
@@ -73,7 +73,7 @@ impl<'a, 't> Round<'a, 't> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.transactions.len() >= MOST_TRANSACTIONS
+        self.transactions.len() >= MAX_TRANSACTIONS
     }
 
     /// A transaction that only this term's scheduler can write.
@@ -136,7 +136,7 @@ impl<'a, 't> Round<'a, 't> {
     }
 
     /// A lost host carries no eviction out, and one that has left the cluster never will.
-    fn see_to_evictions(&mut self) {
+    fn collect_evictions(&mut self) {
         let state = self.state;
         for ((host, id), eviction) in &state.evictions {
             if !state.is_lost(host) || !self.unregister(host) || state.hosts.contains_key(host) {

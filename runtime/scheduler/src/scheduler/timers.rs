@@ -19,7 +19,7 @@ pub(super) enum Timer {
     /// No host schedules after this term.
     Vacant(u64),
     /// In a term, a request has no answer.
-    Unanswered(u64, u64),
+    Unscheduled(u64, u64),
     /// No host fits a request.
     Unfit(u64),
     /// The host of a place has not taken it.
@@ -79,21 +79,21 @@ impl Timers {
     }
 
     /// Whether to search a stand-by for the place of this index now. If not, a round follows when it is time.
-    pub(super) fn may_search(&mut self, place: u64, state: &State) -> bool {
+    pub(super) fn may_search(&mut self, placement: u64, state: &State) -> bool {
         if self.now >= self.searched.0 + SEARCH {
             self.without_standby.clear();
             self.searched = (self.now, state.version);
         }
         let (since, version) = self.searched;
-        let is_known = self.without_standby.contains(&place);
+        let is_known = self.without_standby.contains(&placement);
         if is_known && version != state.version {
             self.wake_at(since + SEARCH);
         }
         !is_known
     }
 
-    pub(super) fn found_no_standby(&mut self, place: u64) {
-        self.without_standby.insert(place);
+    pub(super) fn found_no_standby(&mut self, placement: u64) {
+        self.without_standby.insert(placement);
     }
 
     /// Every host times the losses, so that one that becomes the scheduler knows how old they are.

@@ -1,28 +1,28 @@
 //! What agents do with a store that is late, silent or restored, and who schedules.
 
 use super::cluster::{Cluster, LEASE, named, on};
-use crate::{Activity, Agent, Place, Scheduler, Step, is_superseded, keys, may_run, retire, submit};
+use crate::{Agent, Placement, RunState, Scheduler, Step, is_superseded, keys, may_run, retire, submit};
 
 #[test]
 fn a_container_that_a_client_has_removed_is_forgotten() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.run(&named("web"));
-    let copies = &mut cluster.locals.get_mut("a").unwrap().copies;
-    copies.get_mut("web").unwrap().facts = None;
+    let instances = &mut cluster.locals.get_mut("a").unwrap().instances;
+    instances.get_mut("web").unwrap().observed = None;
     cluster.wait(0);
-    assert!(cluster.state.containers.is_empty() && cluster.locals["a"].copies.is_empty());
+    assert!(cluster.state.containers.is_empty() && cluster.locals["a"].instances.is_empty());
 }
 
 #[test]
 fn a_report_that_arrives_twice_does_not_replace_a_later_one() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.run(&named("web"));
-    cluster.facts("a", "web").activity = Activity::Ended;
+    cluster.observed("a", "web").run_state = RunState::Ended;
     let Some((_, Step::Write(report))) = cluster.next_steps("a").pop() else {
         panic!("no report");
     };
     assert!(cluster.write(&report));
-    cluster.facts("a", "web").activity = Activity::Running;
+    cluster.observed("a", "web").run_state = RunState::Running;
     cluster.wait(0);
     assert!(!cluster.write(&report));
 }
@@ -32,17 +32,17 @@ fn a_copy_may_run_after_a_reboot_only_on_the_word_of_a_current_state() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.run(&named("web"));
     let agent = |lease| Agent { host: "a", lease };
-    let copy = Place {
+    let instance = Placement {
         host: "a".to_owned(),
         generation: 1,
     };
     assert!(may_run(&cluster.state, agent(LEASE), "web", 1));
     assert!(!may_run(&cluster.state, agent("of a new process"), "web", 1));
-    assert!(!is_superseded(&cluster.state, "web", &copy));
+    assert!(!is_superseded(&cluster.state, "web", &instance));
     cluster.lose(&["a"]);
     cluster.revive("a");
     assert!(!may_run(&cluster.state, agent(LEASE), "web", 1));
-    assert!(is_superseded(&cluster.state, "web", &copy));
+    assert!(is_superseded(&cluster.state, "web", &instance));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request(
     cluster.write(&submit("web", &named("web")));
     let restore = cluster.backup();
     cluster.wait(0);
-    cluster.facts("a", "web").activity = Activity::Running;
+    cluster.observed("a", "web").run_state = RunState::Running;
     restore(&mut cluster);
     cluster.stalled.insert("a");
     cluster.wait(0);
@@ -104,7 +104,7 @@ fn a_running_copy_outlives_the_refusal_of_its_restored_request() {
     cluster.act("a");
     let restore = cluster.backup();
     cluster.act("a");
-    cluster.facts("a", "web").activity = Activity::Running;
+    cluster.observed("a", "web").run_state = RunState::Running;
     restore(&mut cluster);
     cluster.broken = [("b", 400)].into();
     cluster.lose(&["a"]);
@@ -140,7 +140,7 @@ fn hosts_take_turns_to_follow_a_lost_scheduler() {
     assert_eq!(first.decide(&cluster.state, 0).len(), 1);
     assert_eq!(second.decide(&cluster.state, 0), []);
     assert_eq!(second.decide(&cluster.state, 499), []);
-    assert_eq!(second.next_look(), Some(500));
+    assert_eq!(second.next_wakeup(), Some(500));
     assert!(cluster.write(&second.decide(&cluster.state, 500)[0]));
     assert_eq!(cluster.state.scheduler.unwrap().host, "b");
 }

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::writes::text;
 use crate::{
-    Activity, Agent, Facts, Failure, Local, LocalCopy, Pin, Request, Rule, Scheduler, State, Step, Tie,
-    explain, keys, submit,
+    Agent, ContainerStatus, Failure, Instance, Local, Pin, Request, Rule, RunState, Scheduler, State, Step,
+    Tie, explain, keys, submit,
 };
 
 pub(super) const GIB: u64 = 1 << 30;
@@ -63,10 +63,10 @@ pub(super) fn on(name: &str, host: &str) -> Request {
 pub(super) fn in_network(name: &str, host: &str) -> Request {
     with(name, |request| {
         let tie = Tie::Network("net".to_owned());
-        request.needs.ties.insert(tie.clone());
+        request.requirements.ties.insert(tie.clone());
         request.pins.push(Pin {
             tie,
-            words: "network net".to_owned(),
+            description: "network net".to_owned(),
             hosts: vec![host.to_owned()],
             is_soft: true,
         });
@@ -223,11 +223,11 @@ impl Cluster {
             match step {
                 Step::Write(transaction) => _ = self.write(transaction),
                 Step::Fetch | Step::Prefetch(_) => self.fetch(host, id),
-                Step::Make => self.create(host, id),
-                Step::Start => self.facts(host, id).activity = Activity::Running,
-                Step::Remove => drop(self.locals.get_mut(host).unwrap().copies.remove(id)),
+                Step::Create => self.create(host, id),
+                Step::Start => self.observed(host, id).run_state = RunState::Running,
+                Step::Remove => drop(self.locals.get_mut(host).unwrap().instances.remove(id)),
             }
-            if matches!(step, Step::Make | Step::Start | Step::Remove) {
+            if matches!(step, Step::Create | Step::Start | Step::Remove) {
                 self.steps.push(format!("{host} {step:?} {id}"));
             }
         }
@@ -250,41 +250,41 @@ impl Cluster {
 
     fn create(&mut self, host: &str, id: &str) {
         let container = &self.state.containers[id];
-        let (request, place) = (
+        let (request, placement) = (
             container.request.as_ref().unwrap(),
-            container.place.as_ref().unwrap(),
+            container.placement.as_ref().unwrap(),
         );
         let local = self.locals.get_mut(host).unwrap();
         if let Some(&status) = self.broken.get(host) {
             let message = format!("{host} is broken");
-            let place = place.index;
+            let placement = placement.index;
             local.failures.insert(
                 id.to_owned(),
                 Failure {
-                    place,
+                    placement,
                     status,
                     message,
                 },
             );
             return;
         }
-        let facts = Facts {
+        let observed = ContainerStatus {
             name: request.name.clone(),
             restarts: true,
-            needs: request.needs.clone(),
-            ..Facts::default()
+            requirements: request.requirements.clone(),
+            ..ContainerStatus::default()
         };
-        let copy = LocalCopy {
-            generation: place.generation,
+        let instance = Instance {
+            generation: placement.generation,
             request: Arc::clone(&request.value),
-            facts: Some(facts),
+            observed: Some(observed),
         };
-        local.copies.insert(id.to_owned(), copy);
+        local.instances.insert(id.to_owned(), instance);
     }
 
-    pub(super) fn facts(&mut self, host: &str, id: &str) -> &mut Facts {
-        let copy = self.locals.get_mut(host).unwrap().copies.get_mut(id).unwrap();
-        copy.facts.as_mut().unwrap()
+    pub(super) fn observed(&mut self, host: &str, id: &str) -> &mut ContainerStatus {
+        let instance = self.locals.get_mut(host).unwrap().instances.get_mut(id).unwrap();
+        instance.observed.as_mut().unwrap()
     }
 
     /// `docker run` with a restart policy. Returns the host, or the words of the refusal.
@@ -296,11 +296,11 @@ impl Cluster {
         assert!(self.write(&submit(id, request)));
         self.wait(0);
         self.wait(1_000);
-        if let Some(refusal) = self.state.refusals.get(id) {
+        if let Some(refusal) = self.state.rejections.get(id) {
             return refusal.message.clone();
         }
         let host = self.row(id).host;
-        self.facts(&host, id).activity = Activity::Running;
+        self.observed(&host, id).run_state = RunState::Running;
         self.wait(0);
         self.steps.clear();
         host
@@ -312,11 +312,11 @@ impl Cluster {
 
     /// The hosts on which a container runs.
     pub(super) fn running(&self, id: &str) -> Vec<&str> {
-        let activity = |local: &Local| Some(local.copies.get(id)?.facts.as_ref()?.activity);
+        let run_state = |local: &Local| Some(local.instances.get(id)?.observed.as_ref()?.run_state);
         let hosts = self
             .locals
             .iter()
-            .filter(|(_, local)| activity(local) == Some(Activity::Running));
+            .filter(|(_, local)| run_state(local) == Some(RunState::Running));
         hosts.map(|(host, _)| host.as_str()).collect()
     }
 

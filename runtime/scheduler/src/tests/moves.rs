@@ -3,7 +3,7 @@
 use berth_wire::cluster::{Availability, Strategy};
 
 use super::cluster::{Cluster, GIB, in_network, named, on, rule, with};
-use crate::{AWAY, Activity, Reschedule, bound_on, keys, order, rebalance};
+use crate::{AWAY, Reschedule, RunState, bound_on, keys, order, rebalance};
 
 /// Three hosts, and `web` on the first.
 fn web_on_a() -> Cluster {
@@ -58,7 +58,9 @@ fn a_replacement_that_no_host_has_taken_is_withdrawn_when_the_old_host_is_back()
 #[test]
 fn what_is_bound_waits_and_says_for_what_and_goes_with_its_host() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    cluster.run(&with("db", |db| db.needs.bound = Some("volume data".to_owned())));
+    cluster.run(&with("db", |db| {
+        db.requirements.bound = Some("volume data".to_owned())
+    }));
     assert_eq!(bound_on(&cluster.state, "a"), ["db"].into());
     assert_eq!(cluster.row("db").fail_over, "it waits for that host: volume data");
     cluster.lose(&["a"]);
@@ -75,31 +77,31 @@ fn what_is_bound_waits_and_says_for_what_and_goes_with_its_host() {
 
 #[test]
 fn the_restart_policy_says_what_moves_unless_the_request_does() {
-    for (reschedule, restarts, activity, waits) in [
+    for (reschedule, restarts, run_state, waits) in [
         (
             Reschedule::ByPolicy,
             false,
-            Activity::Running,
+            RunState::Running,
             "waits for host a: no restart policy",
         ),
         (
             Reschedule::ByPolicy,
             true,
-            Activity::Ended,
+            RunState::Ended,
             "waits for host a: it does not run",
         ),
         (
             Reschedule::Never,
             true,
-            Activity::Running,
+            RunState::Running,
             "waits for host a: reschedule:no",
         ),
-        (Reschedule::Always, false, Activity::Running, ""),
+        (Reschedule::Always, false, RunState::Running, ""),
     ] {
         let mut cluster = Cluster::of(&["a", "b", "c"]);
         cluster.run(&with("web", |web| web.reschedule = reschedule));
-        let facts = cluster.facts("a", "web");
-        (facts.restarts, facts.activity) = (restarts, activity);
+        let observed = cluster.observed("a", "web");
+        (observed.restarts, observed.run_state) = (restarts, run_state);
         cluster.wait(0);
         cluster.lose(&["a"]);
         assert_eq!(cluster.row("web").waits, waits);
@@ -182,7 +184,7 @@ fn a_group_moves_whole_also_in_several_transactions() {
 fn one_bound_member_holds_its_group() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     let mut db = in_network("db", "a");
-    db.needs.bound = Some("volume data".to_owned());
+    db.requirements.bound = Some("volume data".to_owned());
     cluster.run(&in_network("web", "a"));
     cluster.run(&db);
     assert_eq!(bound_on(&cluster.state, "a"), ["db", "web"].into());
@@ -194,10 +196,10 @@ fn one_bound_member_holds_its_group() {
 fn a_member_that_had_ended_takes_nothing_of_its_next_host() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     let mut job = in_network("job", "a");
-    job.needs.reserved.memory = 3 * GIB;
+    job.requirements.reserved.memory = 3 * GIB;
     cluster.run(&job);
     cluster.run(&in_network("web", "a"));
-    cluster.facts("a", "job").activity = Activity::Ended;
+    cluster.observed("a", "job").run_state = RunState::Ended;
     cluster.wait(0);
     cluster.lose(&["a"]);
     assert_eq!(cluster.steps, ["b Make job", "b Make web", "b Start web"]);
@@ -224,7 +226,7 @@ fn a_drain_moves_one_container_at_a_time_and_the_old_copy_goes_first() {
     for name in ["1", "2", "idle"] {
         cluster.run(&on(name, "a"));
     }
-    cluster.facts("a", "idle").activity = Activity::Ended;
+    cluster.observed("a", "idle").run_state = RunState::Ended;
     cluster.wait(0);
     cluster.make("a", Availability::Drain);
     cluster.wait(0);
@@ -259,11 +261,11 @@ fn rebalance_shows_moves_and_only_an_order_carries_one_out() {
         cluster.run(&on(name, "a"));
     }
     let moves = rebalance(&cluster.state);
-    let words: Vec<String> = moves
+    let description: Vec<String> = moves
         .iter()
         .map(|row| format!("{} {}>{}", row.id, row.from, row.to))
         .collect();
-    assert_eq!(words, ["3 a>b", "2 a>c"]);
+    assert_eq!(description, ["3 a>b", "2 a>c"]);
     assert_eq!(cluster.decide(), []);
     for row in moves {
         assert!(cluster.write(&order(&row.id, &cluster.state.containers[&row.id], &row.to)));

@@ -5,19 +5,19 @@ use serde_json::json;
 
 use super::cluster::{Cluster, GIB, in_network, named, on, rule, with};
 use crate::{
-    AWAY, Activity, Pin, Refusal, Request, Tie, explain_refusal, keys, reserved_by_host, submit, withdraw,
+    AWAY, Pin, Rejection, Request, RunState, Tie, explain_rejection, keys, reserved_by_host, submit, withdraw,
 };
 
-fn copy(name: &str) -> Request {
+fn instance(name: &str) -> Request {
     with(name, |request| {
         request.service = "web".to_owned();
-        request.needs.reserved.memory = GIB;
+        request.requirements.reserved.memory = GIB;
     })
 }
 
 fn with_port(name: &str) -> Request {
     with(name, |request| {
-        request.needs.reserved.ports = ["80/tcp".to_owned()].into()
+        request.requirements.reserved.ports = ["80/tcp".to_owned()].into()
     })
 }
 
@@ -25,11 +25,11 @@ fn with_port(name: &str) -> Request {
 fn spread_takes_the_host_with_the_fewest_copies_and_then_the_emptiest() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     assert_eq!(
-        cluster.run(&with("big", |big| big.needs.reserved.memory = 3 * GIB)),
+        cluster.run(&with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
         "a"
     );
     assert_eq!(
-        ["1", "2", "3"].map(|name| cluster.run(&copy(name))),
+        ["1", "2", "3"].map(|name| cluster.run(&instance(name))),
         ["b", "c", "a"]
     );
     assert_eq!(cluster.row("1").reasons, ["spread: b of a, b, c"]);
@@ -40,7 +40,7 @@ fn spread_takes_the_host_with_the_fewest_copies_and_then_the_emptiest() {
 fn binpack_fills_one_host_before_the_next() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.set(&keys::strategy(), &Strategy::Binpack);
-    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&copy(name)));
+    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&instance(name)));
     assert_eq!(hosts, ["a", "a", "a", "a", "b"]);
     assert_eq!(cluster.row("5").reasons, ["1 GiB free: not a"]);
 }
@@ -80,27 +80,27 @@ fn each_filter_takes_a_host_out_and_says_why() {
         }),
         ("512 MiB free", |cluster, request| {
             cluster.publish("a", |status| status.inventory.reserved.memory = 4 * GIB);
-            request.needs.reserved.memory = GIB / 2;
+            request.requirements.reserved.memory = GIB / 2;
         }),
         ("1.5 CPUs free", |cluster, request| {
             cluster.describe("a", |host| host.cpus = 1);
-            request.needs.reserved.nano_cpus = 1_500_000_000;
+            request.requirements.reserved.nano_cpus = 1_500_000_000;
         }),
         ("port 80/tcp free", |cluster, request| {
             *request = with_port("web");
             cluster.publish("a", |status| {
-                status.inventory.reserved = request.needs.reserved.clone()
+                status.inventory.reserved = request.requirements.reserved.clone()
             });
         }),
         ("a free container slot", |cluster, _| {
             cluster.label("a", "containerslots", "0")
         }),
     ];
-    for (words, change) in cases {
+    for (description, change) in cases {
         let (mut cluster, mut request) = (Cluster::of(&["a", "b"]), named("web"));
         change(&mut cluster, &mut request);
-        assert_eq!(cluster.run(&request), "b", "{words}");
-        assert_eq!(cluster.row("web").reasons, [format!("{words}: not a")]);
+        assert_eq!(cluster.run(&request), "b", "{description}");
+        assert_eq!(cluster.row("web").reasons, [format!("{description}: not a")]);
     }
 }
 
@@ -108,13 +108,16 @@ fn each_filter_takes_a_host_out_and_says_why() {
 fn what_fits_nowhere_is_refused_with_every_reason() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.label("c", "storage", "ssd");
-    let words = "no host fits: storage==ssd: not a, b; 5 GiB free: not c";
+    let description = "no host fits: storage==ssd: not a, b; 5 GiB free: not c";
     let db = with("db", |db| {
         db.constraints.push(rule("storage==ssd"));
-        db.needs.reserved.memory = 5 * GIB;
+        db.requirements.reserved.memory = 5 * GIB;
     });
-    assert_eq!(cluster.run(&db), words);
-    assert_eq!(explain_refusal(&cluster.state, "db").unwrap().refusal, words);
+    assert_eq!(cluster.run(&db), description);
+    assert_eq!(
+        explain_rejection(&cluster.state, "db").unwrap().refusal,
+        description
+    );
     assert!(cluster.state.containers.is_empty());
     assert!(
         !cluster.write(&submit("db", &db)),
@@ -163,7 +166,7 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
         with(name, |request| {
             request.pins.push(Pin {
                 tie: Tie::Volume("data".to_owned()),
-                words: "volume data".to_owned(),
+                description: "volume data".to_owned(),
                 hosts: vec!["b".to_owned()],
                 is_soft: false,
             });
@@ -201,7 +204,7 @@ fn a_port_is_free_for_the_successor_in_a_compose_slot_and_when_its_holder_has_en
     );
     assert_eq!(cluster.run(&in_slot("new")), "a");
     for id in ["old", "new"] {
-        cluster.facts("a", id).activity = Activity::Ended;
+        cluster.observed("a", id).run_state = RunState::Ended;
     }
     assert_eq!(cluster.run(&with_port("later")), "a");
 }
@@ -212,7 +215,7 @@ fn a_name_is_given_once() {
     cluster.write(&submit("first", &named("web")));
     assert_eq!(
         cluster.run_as("second", &named("web")),
-        Refusal::name_in_use("web", "first")
+        Rejection::name_in_use("web", "first")
     );
     cluster.put(&keys::of("names", "db"), Some("first"));
     assert!(cluster.run(&named("db")).contains("is being renamed"));
@@ -226,7 +229,7 @@ fn a_host_that_fails_is_passed_over_unless_every_host_would_say_the_same() {
     assert_eq!(cluster.row("1").reasons, ["a is broken: not a"]);
     cluster.broken.insert("a", 400);
     assert_eq!(cluster.run(&named("2")), "a is broken");
-    assert_eq!(cluster.state.refusals["2"].status, 400);
+    assert_eq!(cluster.state.rejections["2"].status, 400);
 }
 
 #[test]
@@ -246,7 +249,9 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
     let names: Vec<String> = (0..100).map(|number| format!("h{number}")).collect();
     let mut cluster = Cluster::of(&names.iter().map(String::as_str).collect::<Vec<_>>());
     for number in 0..1_000 {
-        let request = with(&format!("c{number}"), |request| request.needs.reserved.memory = 1);
+        let request = with(&format!("c{number}"), |request| {
+            request.requirements.reserved.memory = 1
+        });
         cluster.write(&submit(&request.name, &request));
     }
     for transaction in cluster.decide() {

@@ -1,0 +1,99 @@
+//! What Docker's documents say about the things that tie a container to a host. Pure.
+
+use berth_wire::cluster::Reserved;
+use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
+use serde_json::{Map, Value};
+
+/// Networks that every host has.
+const USUAL_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
+
+/// Microseconds of the period that a quota without one refers to.
+const DEFAULT_PERIOD: i64 = 100_000;
+
+/// Whether this is the name of a network that somebody has made.
+pub(crate) fn is_user_network(name: &str) -> bool {
+    !USUAL_NETWORKS.contains(&name) && !name.starts_with("container:")
+}
+
+/// Names and ids of the networks of a container that somebody has made.
+pub(crate) fn networks_of(container: &ContainerInspect) -> impl Iterator<Item = (&str, &str)> {
+    let networks = container.network_settings.networks.iter();
+    let made = networks.filter(|(name, _)| is_user_network(name));
+    made.map(|(name, endpoint)| (name.as_str(), endpoint.network_id.as_str()))
+}
+
+/// Names or ids of the containers whose namespaces or volumes a container shares, or that it is linked to.
+pub(crate) fn shared_with(host: &HostConfig) -> impl Iterator<Item = &str> {
+    let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode].into_iter();
+    let lists = host.volumes_from.iter().chain(&host.links).flatten();
+    let named = lists.map(|reference| {
+        reference
+            .split(':')
+            .next()
+            .unwrap_or_default()
+            .trim_start_matches('/')
+    });
+    let all = modes
+        .filter_map(|mode| mode.strip_prefix("container:"))
+        .chain(named);
+    all.filter(|reference| !reference.is_empty())
+}
+
+/// The memory and the processors that a container reserves: its limits, or the memory that it was promised.
+pub(crate) fn resources(host: &HostConfig) -> Reserved {
+    let period = if host.cpu_period > 0 {
+        host.cpu_period
+    } else {
+        DEFAULT_PERIOD
+    };
+    let quota = host.cpu_quota.saturating_mul(1_000_000_000) / period;
+    Reserved {
+        memory: u64::try_from(host.memory.max(host.memory_reservation)).unwrap_or(0),
+        nano_cpus: u64::try_from(host.nano_cpus.max(quota)).unwrap_or(0),
+        ..Reserved::default()
+    }
+}
+
+/// Each port of a container with a port of the host that is named for it, as `80/tcp`.
+pub(crate) fn ports_of(bindings: &PortMap) -> impl Iterator<Item = (&str, String)> {
+    bindings.iter().flat_map(|(inner, bindings)| {
+        let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
+        let numbers = bindings
+            .iter()
+            .flatten()
+            .filter_map(|binding| binding.host_port.parse::<u16>().ok());
+        numbers
+            .filter(|number| *number > 0)
+            .map(move |number| (inner.as_str(), format!("{number}/{protocol}")))
+    })
+}
+
+/// Some members of a document.
+pub(crate) fn pick(document: &Value, names: &[&str]) -> Value {
+    let picked = names
+        .iter()
+        .filter_map(|name| Some(((*name).to_owned(), document.get(name)?.clone())));
+    Value::Object(picked.collect::<Map<_, _>>())
+}
+
+/// The body that creates a network like the one that was inspected.
+pub(crate) fn network_body(inspected: &Value) -> Value {
+    pick(
+        inspected,
+        &[
+            "Name",
+            "Driver",
+            "EnableIPv6",
+            "IPAM",
+            "Internal",
+            "Attachable",
+            "Options",
+            "Labels",
+        ],
+    )
+}
+
+/// Whether a volume has the name that an engine gives to those without one.
+pub(crate) fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
+}

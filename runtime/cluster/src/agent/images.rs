@@ -1,0 +1,119 @@
+//! Images travel from host to host by their digests. No login is stored: the host that a client asked has pulled with the client's.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use berth_scheduler::{Container, Image};
+
+use super::AgentState;
+use crate::error::ClusterError;
+
+/// Whether the engine of this host has an image of this id or name.
+async fn is_here(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
+    Ok(agent.engines.local().image(image).await?.is_some())
+}
+
+/// Gets an image that this host lacks: from a host that has it, or else from its registry if that asks for no login.
+pub(super) async fn fetch(
+    agent: &AgentState,
+    image: &Image,
+    container: &Container,
+) -> Result<(), ClusterError> {
+    let _alone = agent.fetching.lock(&image.id).await;
+    let mut last = "no host that answers has it".to_owned();
+    let mut sources = sources(agent, image, container).into_iter();
+    let mut may_pull = !image.digest.is_empty();
+    while !is_here(agent, &image.id).await? {
+        let fetched = match sources.next() {
+            Some(source) => agent.engines.local().copy_image(&source, &image.id).await,
+            None if std::mem::take(&mut may_pull) => agent.engines.local().pull(&image.digest).await,
+            None => {
+                return Err(ClusterError::unavailable(format!(
+                    "{} lacks the image {}: {last}",
+                    agent.identity.name(),
+                    image.name
+                )));
+            }
+        };
+        if let Err(error) = fetched {
+            last = error.to_string();
+        }
+    }
+    agent.events.note(|changed| changed.images = true);
+    Ok(())
+}
+
+/// Hosts that should have it. Those that have told so come last: their word may be old, and that of the others is not in yet.
+fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<String> {
+    let view = agent.store.view.borrow();
+    let asked = container.request.as_ref().map(|request| &request.asked);
+    let holder = container.report.as_ref().map(|report| &report.placement.host);
+    let reported = view.hosts.keys().filter(|id| view.has_image(id, &image.id));
+    let pinned = container
+        .request
+        .iter()
+        .flat_map(|request| request.create["Berth"]["ImageHost"].as_str());
+    let mut sources: Vec<String> = Vec::new();
+    for source in pinned.chain(
+        holder
+            .into_iter()
+            .chain(reported)
+            .chain(asked)
+            .map(String::as_str),
+    ) {
+        if source != agent.identity.id
+            && view.is_ready(source)
+            && !sources.iter().any(|known| known == source)
+        {
+            sources.push(source.to_owned());
+        }
+    }
+    sources
+}
+
+/// Gives an image the name that the client called it by. The image that was tagged last is what a name means in the cluster, so
+/// this is left out wherever it would change the meaning of a name.
+pub(super) async fn name(agent: &AgentState, image: &Image) -> Result<(), ClusterError> {
+    if image.name.contains('@') || is_here(agent, &image.name).await? {
+        return Ok(());
+    }
+    let here = agent.engines.local().image(&image.id).await?;
+    let mut names = here.map(|here| here.repo_tags).unwrap_or_default();
+    names.push(familiar(&image.name));
+    let is_contested = agent.store.view.borrow().status.values().any(|status| {
+        let mut others = status.inventory.images.iter().filter(|(id, _)| **id != image.id);
+        others.any(|(_, known)| known.iter().any(|name| names.contains(name)))
+    });
+    if is_contested {
+        return Ok(());
+    }
+    // The container is created from the id all the same.
+    drop(agent.engines.local().tag(&image.id, &image.name).await);
+    Ok(())
+}
+
+/// A name as engines list it: with a tag, and without Docker Hub's prefixes.
+fn familiar(name: &str) -> String {
+    let name = name
+        .trim_start_matches("docker.io/")
+        .trim_start_matches("library/");
+    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    format!("{name}{}", if has_tag { "" } else { ":latest" })
+}
+
+/// Lets one task fetch an image at a time: the others find it there afterwards.
+#[derive(Debug, Default)]
+pub(crate) struct Fetching(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
+
+impl Fetching {
+    async fn lock(&self, image: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let turn = {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, turn| turn.strong_count() > 0);
+            let turn = all.get(image).and_then(Weak::upgrade).unwrap_or_default();
+            all.insert(image.to_owned(), Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+}

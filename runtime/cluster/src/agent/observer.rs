@@ -1,0 +1,200 @@
+//! The agent's own look at its engine. It begins from nothing at each start: the last word before a reboot is worth nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_scheduler::{Instance, Local, RunState, Tie};
+use berth_wire::cluster::Reserved;
+use berth_wire::docker::ContainerInspect;
+use serde_json::Value;
+
+use super::AgentState;
+use super::documents::{network_body, networks_of, ports_of, resources, shared_with};
+use super::events::Changed;
+use super::status::status_of;
+use super::{Outcome, Warnings};
+use crate::error::ClusterError;
+
+/// A container of the host's own socket, as far as it concerns the cluster's.
+#[derive(Debug)]
+struct Neighbour {
+    name: String,
+    reserved: Reserved,
+    /// What it shares, and itself.
+    ties: BTreeSet<Tie>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Observer {
+    pub(super) local: Local,
+    has_observed: bool,
+    /// The cluster's containers.
+    placed: BTreeMap<String, Arc<ContainerInspect>>,
+    neighbours: BTreeMap<String, Neighbour>,
+    /// Bodies that create networks anew, by their ids.
+    networks: BTreeMap<String, Value>,
+    warnings: Warnings,
+}
+
+impl Observer {
+    /// A step for a container has ended.
+    pub(super) fn learn(&mut self, agent: &AgentState, id: &str, outcome: Outcome) {
+        if outcome.is_touched {
+            agent.events.of_container(id);
+        }
+        if !outcome.warnings.is_empty() {
+            self.warnings.insert(id.to_owned(), outcome.warnings);
+        }
+        self.local
+            .failures
+            .extend(outcome.failure.map(|failure| (id.to_owned(), failure)));
+    }
+
+    /// Looks at what has changed; true if anything has. After a failure all is looked at the next time.
+    pub(super) async fn refresh(&mut self, agent: &AgentState) -> Result<bool, ClusterError> {
+        let mut changed = agent.events.take();
+        changed.everything |= !self.has_observed;
+        if !changed.everything && !changed.images && changed.containers.is_empty() {
+            return Ok(false);
+        }
+        let result = self.observe(agent, changed).await;
+        if result.is_err() {
+            agent.events.note(|changed| changed.everything = true);
+        }
+        result.map(|()| true)
+    }
+
+    async fn observe(&mut self, agent: &AgentState, mut changed: Changed) -> Result<(), ClusterError> {
+        if changed.everything {
+            let all = agent.engines.local().containers().await?;
+            let known = self.placed.keys().chain(self.neighbours.keys()).cloned();
+            changed.containers.extend(
+                all.into_iter()
+                    .map(|one| one.id)
+                    .chain(known)
+                    .chain(agent.records.ids()),
+            );
+        }
+        if changed.everything || changed.images {
+            let images = agent.engines.local().images(true).await?;
+            self.local.images = images.into_iter().map(|image| image.id).collect();
+        }
+        let mut has_other_neighbours = false;
+        for id in &changed.containers {
+            has_other_neighbours |= self.inspect(agent, id).await?;
+        }
+        if !std::mem::replace(&mut self.has_observed, true) {
+            // The process has ended between the record and the create, or between the removal and the end of the record.
+            for id in agent
+                .records
+                .ids()
+                .iter()
+                .filter(|id| !self.placed.contains_key(*id))
+            {
+                agent.records.remove(id).await?;
+            }
+        }
+        if has_other_neighbours {
+            changed.containers.extend(self.placed.keys().cloned());
+            agent.set_reserved(self.reserved());
+        }
+        for id in &changed.containers {
+            self.describe(agent, id);
+        }
+        Ok(())
+    }
+
+    /// True if it is, or was, a container of the host's own socket.
+    async fn inspect(&mut self, agent: &AgentState, id: &str) -> Result<bool, ClusterError> {
+        let seen = agent.engines.local().container(id).await?;
+        let was_neighbour = self.neighbours.remove(id).is_some();
+        self.placed.remove(id);
+        let Some(seen) = seen else {
+            return Ok(was_neighbour);
+        };
+        if agent.records.get(id).is_none() {
+            self.neighbours.insert(id.to_owned(), self.neighbour(&seen));
+            return Ok(true);
+        }
+        for (_, network) in networks_of(&seen) {
+            if !self.networks.contains_key(network)
+                && let Some(document) = agent.engines.local().network(network).await?
+            {
+                self.networks.insert(network.to_owned(), network_body(&document));
+            }
+        }
+        self.placed.insert(id.to_owned(), Arc::new(seen));
+        Ok(was_neighbour)
+    }
+
+    fn neighbour(&self, seen: &ContainerInspect) -> Neighbour {
+        let named = shared_with(&seen.host_config).filter_map(|reference| {
+            let mut placed = self.placed.values();
+            placed.find(|one| one.id.starts_with(reference) || one.name.trim_start_matches('/') == reference)
+        });
+        let containers = named
+            .map(|one| &one.id)
+            .chain([&seen.id])
+            .cloned()
+            .map(Tie::Container);
+        let networks = networks_of(seen).map(|(_, id)| Tie::Network(id.to_owned()));
+        let reserved = Reserved {
+            ports: ports_of(&seen.network_settings.ports)
+                .map(|(_, port)| port)
+                .collect(),
+            ..resources(&seen.host_config)
+        };
+        Neighbour {
+            name: seen.name.trim_start_matches('/').to_owned(),
+            reserved: if seen.state.running {
+                reserved
+            } else {
+                Reserved::default()
+            },
+            ties: containers.chain(networks).collect(),
+        }
+    }
+
+    fn reserved(&self) -> Reserved {
+        let mut sum = Reserved::default();
+        for Neighbour { reserved, .. } in self.neighbours.values() {
+            sum.memory = sum.memory.saturating_add(reserved.memory);
+            sum.nano_cpus = sum.nano_cpus.saturating_add(reserved.nano_cpus);
+            sum.ports.extend(reserved.ports.iter().cloned());
+        }
+        sum
+    }
+
+    /// Brings what the reconciliation knows of a container up to date.
+    fn describe(&mut self, agent: &AgentState, id: &str) {
+        let Some(record) = agent.records.get(id) else {
+            self.local.instances.remove(id);
+            self.warnings.remove(id);
+            if self.placed.is_empty() {
+                self.networks.clear();
+            }
+            return;
+        };
+        let observed = self.placed.get(id).map(|seen| {
+            let mut observed = status_of(seen, &record.request, &self.networks);
+            observed.warnings = self.warnings.get(id).cloned().unwrap_or_default();
+            if agent.records.is_starting(id) {
+                observed.run_state = RunState::Running;
+            }
+            let itself = Tie::Container(id.to_owned());
+            let shares = |one: &&Neighbour| {
+                one.ties.contains(&itself) || !one.ties.is_disjoint(&observed.requirements.ties)
+            };
+            let neighbour = self.neighbours.values().find(shares);
+            let neighbour = neighbour.map(|one| format!("container {} of its own socket", one.name));
+            observed.requirements.bound = observed.requirements.bound.take().or(neighbour);
+            observed
+        });
+        let instance = Instance {
+            generation: record.generation,
+            request: record.request,
+            observed,
+        };
+        self.local.instances.insert(id.to_owned(), instance);
+    }
+}

@@ -1,0 +1,191 @@
+//! Which of the engine's containers are the cluster's: a file for each, written before the container is made. A label would do
+//! without files, but `docker commit` and tools that recreate containers copy labels to containers that nobody has placed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use berth_discovery::announce::Fences;
+use berth_scheduler::{Placement, Request, State, fence, is_superseded};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::error::ClusterError;
+use crate::identity::own_host::Folder;
+
+/// The version of a record.
+const FORMAT: u32 = 1;
+/// The folder, in the cluster's.
+const FOLDER: &str = "containers";
+
+/// One container.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Record {
+    format: u32,
+    /// That of the place that it was made for.
+    pub(crate) generation: u64,
+    /// No other host can have it, so that it starts after a reboot without the cluster's word.
+    pub(crate) is_bound: bool,
+    /// What a restored store is told again.
+    pub(crate) request: Arc<Request>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Records {
+    host: String,
+    folder: Folder,
+    all: Mutex<BTreeMap<String, Record>>,
+    /// Containers that the engine is about to start after its own start.
+    starting: Mutex<BTreeSet<String>>,
+    fences: watch::Sender<Arc<Fences>>,
+}
+
+fn file(id: &str) -> String {
+    format!("{id}.json")
+}
+
+impl Records {
+    pub(crate) fn open(cluster: &Folder, host: &str) -> Result<Self, ClusterError> {
+        let folder = cluster.below(FOLDER);
+        let mut all = BTreeMap::new();
+        for name in folder.files()? {
+            let Some(id) = name.strip_suffix(".json") else {
+                continue;
+            };
+            match serde_json::from_str::<Record>(&folder.read(&name)?) {
+                Ok(record) if record.format <= FORMAT => drop(all.insert(id.to_owned(), record)),
+                Ok(_) | Err(_) => {
+                    return Err(ClusterError::bad_request(format!(
+                        "{} is damaged, or was written by a newer berth: start that one, or delete the file, which leaves the \
+                         container to this host alone",
+                        folder.path(&name).display()
+                    )));
+                }
+            }
+        }
+        let records = Self {
+            host: host.to_owned(),
+            folder,
+            all: Mutex::new(all),
+            starting: Mutex::default(),
+            fences: watch::Sender::default(),
+        };
+        records.publish(&State::default());
+        Ok(records)
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Record>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn ids(&self) -> Vec<String> {
+        self.all().keys().cloned().collect()
+    }
+
+    /// Those that must never run twice.
+    pub(crate) fn singles(&self) -> BTreeSet<String> {
+        let all = self.all();
+        let singles = all.iter().filter(|(_, record)| record.request.is_single());
+        singles.map(|(id, _)| id.clone()).collect()
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<Record> {
+        self.all().get(id).cloned()
+    }
+
+    /// Notes a container that is about to be made.
+    pub(super) async fn add(
+        &self,
+        id: &str,
+        generation: u64,
+        request: Arc<Request>,
+    ) -> Result<(), ClusterError> {
+        let record = Record {
+            format: FORMAT,
+            generation,
+            is_bound: request.requirements.bound.is_some(),
+            request,
+        };
+        let (name, text) = (file(id), serde_json::to_string(&record).unwrap_or_default());
+        self.on_disk(move |folder| folder.write(&name, &text)).await?;
+        self.all().insert(id.to_owned(), record);
+        Ok(())
+    }
+
+    pub(super) async fn remove(&self, id: &str) -> Result<(), ClusterError> {
+        let name = file(id);
+        self.on_disk(move |folder| folder.remove_file(&name)).await?;
+        self.all().remove(id);
+        Ok(())
+    }
+
+    async fn on_disk(
+        &self,
+        work: impl FnOnce(Folder) -> Result<(), ClusterError> + Send + 'static,
+    ) -> Result<(), ClusterError> {
+        let folder = self.folder.clone();
+        let done = tokio::task::spawn_blocking(move || work(folder)).await;
+        done.map_err(|error| ClusterError::internal("writing a record", &error))?
+    }
+
+    /// Keeps which containers are bound, as far as the state has them here. That changes seldom.
+    pub(super) fn note_bound(&self, state: &State, bound: &BTreeSet<&str>) {
+        for (id, record) in self.all().iter_mut() {
+            let is_here = state
+                .containers
+                .get(id)
+                .is_some_and(|one| one.is_settled() && one.host() == Some(&self.host));
+            if is_here && record.is_bound != bound.contains(id.as_str()) {
+                record.is_bound = !record.is_bound;
+                let text = serde_json::to_string(record).unwrap_or_default();
+                if let Err(error) = self.folder.write(&file(id), &text) {
+                    tracing::warn!(
+                        reason = %error,
+                        "the record of a container is out of date"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Whether the cluster has given this host's copy of a container to another host, or removed it.
+    pub(crate) fn is_superseded(&self, state: &State, id: &str) -> bool {
+        self.get(id)
+            .is_some_and(|record| is_superseded(state, id, &self.placement(&record)))
+    }
+
+    fn placement(&self, record: &Record) -> Placement {
+        Placement {
+            host: self.host.clone(),
+            generation: record.generation,
+        }
+    }
+
+    /// Tells the announcer on which condition it may register each container.
+    pub(super) fn publish(&self, state: &State) {
+        let of = |(id, record): (&String, &Record)| {
+            let placement = self.placement(record);
+            (
+                id.clone(),
+                (!is_superseded(state, id, &placement)).then(|| fence(id, &placement)),
+            )
+        };
+        let fences: Fences = self.all().iter().map(of).collect();
+        self.fences.send_if_modified(|known| {
+            let is_new = **known != fences;
+            *known = Arc::new(fences);
+            is_new
+        });
+    }
+
+    pub(crate) fn fences(&self) -> watch::Receiver<Arc<Fences>> {
+        self.fences.subscribe()
+    }
+
+    pub(crate) fn starting(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_starting(&self, id: &str) -> bool {
+        self.starting().contains(id)
+    }
+}

@@ -1,0 +1,107 @@
+//! What the agent reports of a container, from what its engine says. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_scheduler::{ContainerStatus, Request, Requirements, RunState, Tie};
+use berth_wire::cluster::Reserved;
+use berth_wire::docker::ContainerInspect;
+use serde_json::{Value, json};
+
+use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
+use super::recipe::Changes;
+
+/// What `docker update` changes.
+const UPDATED: [&str; 11] = [
+    "RestartPolicy",
+    "Memory",
+    "MemorySwap",
+    "MemoryReservation",
+    "NanoCpus",
+    "CpuShares",
+    "CpuPeriod",
+    "CpuQuota",
+    "CpusetCpus",
+    "CpusetMems",
+    "PidsLimit",
+];
+
+/// `networks` has the bodies that create the container's networks, by their ids.
+pub(super) fn status_of(
+    seen: &ContainerInspect,
+    request: &Request,
+    networks: &BTreeMap<String, Value>,
+) -> ContainerStatus {
+    let named = &request.requirements.reserved.ports;
+    let chosen = ports_of(&seen.network_settings.ports).filter(|(_, port)| !named.contains(port));
+    let chosen: BTreeMap<String, String> = chosen.map(|(inner, port)| (inner.to_owned(), port)).collect();
+    let containers = request
+        .requirements
+        .ties
+        .iter()
+        .filter(|tie| matches!(tie, Tie::Container(_)))
+        .cloned();
+    let requirements = Requirements {
+        reserved: Reserved {
+            ports: named.clone(),
+            ..resources(&seen.host_config)
+        },
+        bound: request.requirements.bound.clone().or_else(|| mounted_data(seen)),
+        ties: containers
+            .chain(networks_of(seen).map(|(_, id)| Tie::Network(id.to_owned())))
+            .collect(),
+    };
+    let known = networks_of(seen).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
+    let changes = Changes {
+        host_config: pick(&json!(seen.host_config), &UPDATED),
+        endpoints: endpoints(seen),
+        networks: known.collect(),
+        ports: chosen.clone(),
+    };
+    ContainerStatus {
+        name: seen.name.trim_start_matches('/').to_owned(),
+        run_state: match seen.state.status.as_str() {
+            "created" => RunState::Created,
+            _ if seen.state.running || seen.state.restarting => RunState::Running,
+            _ => RunState::Ended,
+        },
+        restarts: !matches!(seen.host_config.restart_policy.name.as_str(), "" | "no"),
+        is_temporary: seen.host_config.auto_remove,
+        requirements,
+        chosen_ports: chosen.into_values().collect(),
+        warnings: Vec::new(),
+        changes: json!(changes),
+    }
+}
+
+/// Whether a report has everything that `docker update` has changed of a container.
+pub(crate) fn is_reported(seen: &ContainerInspect, observed: &ContainerStatus) -> bool {
+    observed.changes["host_config"] == pick(&json!(seen.host_config), &UPDATED)
+}
+
+/// A named volume or a path of the host that a container has mounted. It may have inherited it from one that is gone by now.
+fn mounted_data(seen: &ContainerInspect) -> Option<String> {
+    seen.mounts.iter().find_map(|mount| match mount.kind.as_str() {
+        "volume" if !is_anonymous(&mount.name) => Some(format!("volume {}", mount.name)),
+        "bind" => Some(format!("path {}", mount.source)),
+        _ => None,
+    })
+}
+
+/// What the container wants of each network, without what it was given there.
+fn endpoints(seen: &ContainerInspect) -> BTreeMap<String, Value> {
+    let networks = seen.network_settings.networks.iter().map(|(name, endpoint)| {
+        let mut endpoint = endpoint.clone();
+        if let Some(aliases) = &mut endpoint.aliases {
+            // The engine adds the short id to those that were asked for.
+            aliases.retain(|alias| Some(alias.as_str()) != seen.id.get(..12));
+        }
+        (
+            name.clone(),
+            pick(
+                &json!(endpoint),
+                &["IPAMConfig", "Links", "Aliases", "DriverOpts"],
+            ),
+        )
+    });
+    networks.collect()
+}

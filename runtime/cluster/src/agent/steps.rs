@@ -1,0 +1,131 @@
+//! What the agent has its engine do.
+
+use std::sync::Arc;
+
+use berth_scheduler::{Container, Request};
+use serde_json::Value;
+
+use super::documents::networks_of;
+use super::recipe::Changes;
+use super::{AgentState, images};
+use crate::error::ClusterError;
+use crate::transport::engine_api::CreateOptions;
+
+fn request_of(container: &Container) -> Result<&Arc<Request>, ClusterError> {
+    let request = container.request.as_ref().map(|request| &request.value);
+    request.ok_or_else(|| ClusterError::unavailable("the container was removed"))
+}
+
+pub(super) async fn fetch(agent: &AgentState, container: &Container) -> Result<(), ClusterError> {
+    images::fetch(agent, &request_of(container)?.image, container).await
+}
+
+/// Creates the container with all that it needs here; returns the engine's warnings.
+pub(super) async fn create(
+    agent: &AgentState,
+    id: &str,
+    container: &Container,
+) -> Result<Vec<String>, ClusterError> {
+    let request = request_of(container)?;
+    let mut body = request.create.clone();
+    let ours = body
+        .as_object_mut()
+        .and_then(|body| body.remove("Berth"))
+        .unwrap_or_default();
+    let mut networks = request.networks.clone();
+    if let Some(observed) = container.observed() {
+        let changes: Changes = serde_json::from_value(observed.changes.clone())
+            .map_err(|error| ClusterError::internal("reading what was changed of the container", &error))?;
+        changes.apply(
+            &mut body,
+            container.plan.as_ref().is_some_and(|plan| plan.keeps_ports),
+        );
+        networks = changes.networks;
+    }
+    images::fetch(agent, &request.image, container).await?;
+    images::name(agent, &request.image).await?;
+    for (id, network) in &networks {
+        ensure_network(agent, &agent.identity.id, id, network).await?;
+    }
+    for volume in request.volumes.values() {
+        agent.engines.local().create_volume(volume).await?;
+    }
+    let generation = container
+        .placement
+        .as_ref()
+        .map_or(0, |placement| placement.generation);
+    agent.records.add(id, generation, Arc::clone(request)).await?;
+    let view = agent.store.snapshot();
+    agent.records.publish(&view);
+    let options = CreateOptions {
+        id,
+        name: container.name(),
+        image_id: &request.image.id,
+        platform: ours["Platform"].as_str().unwrap_or_default(),
+    };
+    match agent.engines.local().create_container(&options, &body).await {
+        Ok(warnings) => Ok(warnings),
+        Err(error) => remove(agent, id).await.and(Err(error)),
+    }
+}
+
+/// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken.
+pub(crate) async fn ensure_network(
+    agent: &AgentState,
+    on: &str,
+    id: &str,
+    body: &Value,
+) -> Result<(), ClusterError> {
+    let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.on(on));
+    if engine.network(id).await?.is_some() || engine.create_network(id, body).await.is_ok() {
+        return Ok(());
+    }
+    let mut body = body.clone();
+    body["IPAM"] = Value::Null;
+    // Another host may not have what stands in the way here.
+    engine
+        .create_network(id, &body)
+        .await
+        .map_err(|error| ClusterError::unavailable(error.to_string()))
+}
+
+pub(super) async fn start(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
+    agent.engines.local().start(id).await?;
+    tracing::info!(
+        container = container.name(),
+        "a container of another host runs here now"
+    );
+    Ok(())
+}
+
+/// Stops and removes a container, with the networks that it leaves empty and without its volumes.
+pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    let engine = agent.engines.local();
+    if let Some(seen) = engine.container(id).await? {
+        // The removal kills a container that cannot be stopped.
+        drop(engine.stop(id).await);
+        engine.remove_container(id).await?;
+        let has_moved = agent
+            .store
+            .view
+            .borrow()
+            .containers
+            .get(id)
+            .is_some_and(|one| one.host() != Some(&agent.identity.id));
+        for (_, network) in networks_of(&seen).filter(|_| has_moved) {
+            remove_if_unused(agent, network).await;
+        }
+        let name = seen.name.trim_start_matches('/');
+        tracing::info!(container = name, "removed: the cluster has moved or removed it");
+    }
+    agent.records.remove(id).await
+}
+
+/// Removes a network that has gone to another host, unless a container here names it.
+pub(crate) async fn remove_if_unused(agent: &AgentState, network: &str) {
+    let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.local());
+    if engine.is_unused("network", network).await == Ok(true) {
+        // The engine keeps one that a container has joined meanwhile.
+        drop(engine.remove_network(network).await);
+    }
+}

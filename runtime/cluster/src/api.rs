@@ -1,0 +1,146 @@
+//! The cluster's routes at the host's own socket: Docker's `swarm` and `node`, and Berth's own below `/berth`.
+
+mod hosts;
+mod machines;
+mod nodes;
+mod page;
+mod placement;
+mod swarm;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::FromRequestParts;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, delete, get, post};
+use http::request::Parts;
+use http::{Method, Request, StatusCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
+use tower_service::Service as _;
+
+use crate::cluster::{Cluster, Joined};
+use crate::error::ClusterError;
+use crate::transport::http::encode;
+
+pub use placement::check_label;
+
+/// The routes of one cluster.
+#[derive(Debug, Clone)]
+pub struct Api(Router);
+
+impl Api {
+    /// Creates the routes.
+    #[must_use]
+    pub fn new(cluster: Arc<Cluster>) -> Self {
+        let mut router = Router::new()
+            .route("/swarm", get(swarm::inspect))
+            .route("/swarm/init", post(swarm::init))
+            .route("/swarm/join", post(swarm::join))
+            .route("/swarm/leave", post(swarm::leave))
+            .route("/swarm/update", post(swarm::update))
+            .route("/nodes", get(nodes::list))
+            .route("/nodes/{host}", get(nodes::inspect).delete(nodes::remove))
+            .route("/nodes/{host}/update", post(nodes::update))
+            .route("/berth/hosts", get(nodes::list_hosts))
+            .route("/berth/hosts/{host}", post(nodes::change_host))
+            .route("/berth/placements", get(placement::list))
+            .route("/berth/placements/{name}", get(placement::list))
+            .route(
+                "/berth/moves",
+                get(placement::plan_moves).post(placement::order_move),
+            )
+            .route("/berth/strategy", post(placement::set_strategy))
+            .route("/berth/machines", get(machines::list).post(machines::add))
+            .route("/berth/machines/{name}", delete(machines::remove));
+        for kind in ["services", "tasks", "secrets", "configs"] {
+            router = router
+                .route(&format!("/{kind}"), any(swarm::unsupported))
+                .route(&format!("/{kind}/{{*rest}}"), any(swarm::unsupported));
+        }
+        Self(router.with_state(cluster))
+    }
+
+    /// Handles a request, whose `path` is decoded and has no version. None if there is no such route.
+    pub async fn handle(
+        mut self,
+        method: &str,
+        path: &[String],
+        query: &str,
+        body: Vec<u8>,
+    ) -> Option<(StatusCode, Value)> {
+        let path: Vec<String> = path.iter().map(|segment| encode(segment)).collect();
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("/{}?{query}", path.join("/")));
+        let Ok(response) = self.0.call(request.body(Body::from(body)).ok()?).await;
+        let status = response.status();
+        let body = to_bytes(response.into_body(), usize::MAX).await.ok()?;
+        // Axum's own responses are empty for an unknown route or method, and plain text for an invalid query.
+        let text = || json!({ "message": String::from_utf8_lossy(&body) });
+        (!body.is_empty()).then(|| (status, serde_json::from_slice(&body).unwrap_or_else(|_| text())))
+    }
+}
+
+impl IntoResponse for ClusterError {
+    fn into_response(self) -> Response {
+        (self.status(), json!({ "message": self.to_string() }).to_string()).into_response()
+    }
+}
+
+/// A JSON document, or an error.
+type ApiResult = Result<String, ClusterError>;
+
+fn respond(document: &impl Serialize) -> ApiResult {
+    serde_json::to_string(document).map_err(|error| ClusterError::internal("writing a response", &error))
+}
+
+/// Docker's clients do not always send a content type, so axum's `Json` would refuse them.
+fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ClusterError> {
+    serde_json::from_slice(body)
+        .map_err(|error| ClusterError::bad_request(format!("the request cannot be read: {error}")))
+}
+
+/// A boolean query parameter, by the rules of Docker's API.
+#[derive(Debug, Default)]
+struct Flag(bool);
+
+impl<'de> Deserialize<'de> for Flag {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?.trim().to_ascii_lowercase();
+        Ok(Self(!matches!(text.as_str(), "" | "0" | "no" | "false" | "none")))
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct ForceQuery {
+    #[serde(default)]
+    force: Flag,
+}
+
+/// Extracts the host's parts for a route that needs a cluster. A machine with a copied disk may only read.
+#[derive(Debug)]
+struct InCluster(Arc<Joined>);
+
+impl FromRequestParts<Arc<Cluster>> for InCluster {
+    type Rejection = ClusterError;
+
+    async fn from_request_parts(parts: &mut Parts, cluster: &Arc<Cluster>) -> Result<Self, ClusterError> {
+        let message = if parts.uri.path().starts_with("/berth") {
+            "this host belongs to no cluster: berth up makes one, berth join joins one"
+        } else {
+            // Docker's clients look for this text.
+            "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \
+             and try again."
+        };
+        let joined = cluster
+            .joined()
+            .ok_or_else(|| ClusterError::unavailable(message))?;
+        if parts.method != Method::GET {
+            joined.identity.reject_on_duplicate()?;
+        }
+        Ok(Self(joined))
+    }
+}

@@ -1,0 +1,87 @@
+//! The hosts as `berth hosts` and `docker node ls` show them, also while this host has no contact with a majority of the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::announce::BEAT;
+use berth_wire::cluster::HostRow;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::cluster::Joined;
+use crate::error::ClusterError;
+use crate::state::view::{View, host_port};
+use crate::transport::tls::Purpose;
+
+/// The view is stale when two renewals of the host's lease are missing.
+const STALE_AFTER: Duration = Duration::from_secs(2 * BEAT.as_secs() + 1);
+/// Longest wait for what the local member knows.
+const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for the list of voters, which a response can do without.
+const VOTES_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Joined {
+    /// A host by its id, a prefix of that, its name, or `self`.
+    pub(super) fn row(&self, reference: &str) -> Result<HostRow, ClusterError> {
+        self.store.require_synced()?;
+        let rows = self.store.snapshot().rows(&self.identity.id);
+        let is_exact = |row: &&HostRow| {
+            row.host.id == reference || row.host.name == reference || reference == "self" && row.is_own
+        };
+        let mut prefixed = rows
+            .iter()
+            .filter(|row| !reference.is_empty() && row.host.id.starts_with(reference));
+        let found = rows
+            .iter()
+            .find(is_exact)
+            .or_else(|| prefixed.next().filter(|_| prefixed.next().is_none()));
+        found
+            .cloned()
+            .ok_or_else(|| ClusterError::NotFound(format!("node {reference} not found")))
+    }
+
+    /// All hosts, and whether their members vote.
+    pub(super) async fn rows_with_votes(&self) -> Vec<HostRow> {
+        let mut rows = self.host_rows().await;
+        let members = timeout(VOTES_TIMEOUT, self.store.client.standings()).await;
+        let members = members.map(Result::unwrap_or_default).unwrap_or_default();
+        for row in &mut rows {
+            let member = members.iter().find(|known| known.member.name == row.host.name);
+            row.has_vote = member.map(|member| !member.is_learner);
+        }
+        rows
+    }
+
+    /// All hosts, in the order of their names. Leases do not expire without a majority, so the others are called directly then;
+    /// this host is silent itself, since it cannot renew its lease.
+    async fn host_rows(&self) -> Vec<HostRow> {
+        self.store.until_synced().await;
+        let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());
+        let mut rows = view.rows(&self.identity.id);
+        if view.is_known && age < STALE_AFTER && !self.identity.is_duplicate() {
+            return rows;
+        }
+        if !view.is_known {
+            let local = timeout(LOCAL_READ_TIMEOUT, View::unconfirmed(&self.store.client)).await;
+            let mut local = local.ok().flatten().unwrap_or_default();
+            local
+                .state
+                .hosts
+                .insert(self.identity.id.clone(), Arc::new(self.identity.document()));
+            rows = local.rows(&self.identity.id);
+        }
+        let mut calls = JoinSet::new();
+        for mut row in rows {
+            let transport = Arc::clone(&self.transport);
+            calls.spawn(async move {
+                let address = host_port(&row.host.address, row.host.port);
+                let responses = !row.is_own && transport.call(&address, Purpose::Joining).await.is_ok();
+                row.silent = (!responses).then(|| row.silent.unwrap_or(0).max(age.as_secs()));
+                row
+            });
+        }
+        let mut rows = calls.join_all().await;
+        rows.sort_by(|one, other| one.host.name.cmp(&other.host.name));
+        rows
+    }
+}

@@ -1,0 +1,86 @@
+//! The records of `berth machine`, in the cluster's store: any host knows how each machine was set up.
+
+use axum::body::Bytes;
+use axum::extract::Path;
+use berth_discovery::error_codes::KEY_EXISTS;
+use berth_scheduler::keys;
+use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
+use berth_wire::cluster::{DIRECTORY, Machine};
+
+use super::{ApiResult, InCluster, parse, respond};
+use crate::error::ClusterError;
+use crate::state::ClusterStore;
+
+fn away(error: &SdkError) -> ClusterError {
+    ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
+}
+
+fn key(name: &str) -> Result<String, ClusterError> {
+    let is_name = name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || "-.".contains(letter));
+    is_name
+        .then(|| keys::of("machines", name))
+        .ok_or_else(|| ClusterError::bad_request(format!("{name:?} is no name of a machine")))
+}
+
+pub(super) async fn list(InCluster(joined): InCluster) -> ApiResult {
+    respond(&joined.store.machines().await?)
+}
+
+pub(super) async fn add(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    respond(&joined.store.add_machine(&parse(&body)?).await?)
+}
+
+pub(super) async fn remove(InCluster(joined): InCluster, Path(name): Path<String>) -> ApiResult {
+    respond(&joined.store.remove_machine(&name).await?)
+}
+
+impl ClusterStore {
+    /// All of them, by their names. Without a majority this host's last copy counts: that is when people need a shell most.
+    async fn machines(&self) -> Result<Vec<Machine>, ClusterError> {
+        let directory = format!("{DIRECTORY}/machines");
+        let options = |quorum| GetOptions {
+            quorum,
+            ..GetOptions::default()
+        };
+        let mut listed = self.writer.get(&directory, options(true)).await;
+        if listed.as_ref().is_err_and(|error| !error.is_store_refusal()) {
+            listed = self.client.get(&directory, options(false)).await;
+        }
+        match listed {
+            Ok(response) => {
+                let nodes = response.event.node.nodes.into_iter();
+                Ok(nodes
+                    .filter_map(|node| serde_json::from_str(&node.value?).ok())
+                    .collect())
+            }
+            Err(error) if error.is_store_refusal() => Ok(Vec::new()),
+            Err(error) => Err(away(&error)),
+        }
+    }
+
+    async fn add_machine(&self, machine: &Machine) -> Result<(), ClusterError> {
+        let options = SetOptions {
+            prev_exist: Some(false),
+            ..SetOptions::default()
+        };
+        let text = serde_json::to_string(machine).unwrap_or_default();
+        match self.client.set(&key(&machine.name)?, &text, &options).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.store_code() == Some(KEY_EXISTS) => Err(ClusterError::Conflict(format!(
+                "machine {:?} already exists",
+                machine.name
+            ))),
+            Err(error) => Err(away(&error)),
+        }
+    }
+
+    async fn remove_machine(&self, name: &str) -> Result<(), ClusterError> {
+        match self.client.delete(&key(name)?, &DeleteOptions::default()).await {
+            Err(error) if !error.is_store_refusal() => Err(away(&error)),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}

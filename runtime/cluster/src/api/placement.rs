@@ -1,0 +1,131 @@
+//! Steering placement: the labels and availability of hosts, the strategy, reasons and moves.
+
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use berth_scheduler::{explain, explain_rejection, keys, order, rebalance};
+use berth_sdk::SetOptions;
+use berth_wire::cluster::{HostSettings, MoveRow, Strategy};
+use berth_wire::transaction::{SetWrite, Transaction, Write};
+use serde_json::json;
+
+use super::{ApiResult, InCluster, parse, respond};
+use crate::cluster::Cluster;
+use crate::error::ClusterError;
+use crate::state::ClusterStore;
+use crate::state::commit::CommitOutcome;
+use crate::state::view::View;
+
+/// Tries to change a host's settings while others do the same.
+const TRIES: usize = 5;
+/// Bytes of all labels that operators give a host; every host keeps them in memory.
+const MAX_LABEL_BYTES: usize = 64 << 10;
+
+fn unwritten() -> ClusterError {
+    ClusterError::unavailable(
+        "the cluster's store has not taken the change: berth hosts shows which hosts are silent",
+    )
+}
+
+/// Whether a constraint can name a label.
+///
+/// # Errors
+/// When it cannot.
+pub fn check_label(name: &str) -> Result<(), ClusterError> {
+    let rule = berth_scheduler::Rule::parse(&format!("{name}==x"));
+    if rule.is_ok_and(|rule| rule.key() == name) && !name.eq_ignore_ascii_case("node") {
+        return Ok(());
+    }
+    Err(ClusterError::bad_request(format!(
+        "label {name:?}: a name has letters, digits and - _ . /, and node stands for the host itself"
+    )))
+}
+
+impl ClusterStore {
+    /// Changes the labels or the availability of a host.
+    pub(super) async fn change_settings(
+        &self,
+        host: &str,
+        change: impl Fn(&mut HostSettings),
+    ) -> Result<(), ClusterError> {
+        for _ in 0..TRIES {
+            let known = self.view.borrow().settings.get(host).cloned();
+            let mut settings = known.as_deref().cloned().unwrap_or_default();
+            change(&mut settings);
+            settings.labels.keys().try_for_each(|name| check_label(name))?;
+            let value = serde_json::to_string(&settings).unwrap_or_default();
+            if value.len() > MAX_LABEL_BYTES {
+                return Err(ClusterError::bad_request(format!(
+                    "the labels of a host may have {MAX_LABEL_BYTES} bytes"
+                )));
+            }
+            let write = Write::Set(SetWrite {
+                key: keys::of("settings", host),
+                value,
+                prev_exist: known.is_none().then_some(false),
+                prev_index: known.map(|known| known.index),
+                ..SetWrite::default()
+            });
+            let transaction = Transaction {
+                conditions: Vec::new(),
+                writes: vec![write],
+            };
+            match self.write_for_client(&transaction).await {
+                CommitOutcome::Applied => return Ok(()),
+                CommitOutcome::Rejected => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
+                CommitOutcome::Unknown => break,
+            }
+        }
+        Err(unwritten())
+    }
+
+    /// The view, once it has been read from a majority.
+    async fn synced(&self) -> Result<Arc<View>, ClusterError> {
+        self.until_synced().await;
+        self.require_synced()?;
+        Ok(self.snapshot())
+    }
+}
+
+pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let value = respond(&parse::<Strategy>(&body)?)?;
+    let written = joined
+        .store
+        .client
+        .set(&keys::strategy(), &value, &SetOptions::default())
+        .await;
+    respond(&written.map(drop).map_err(|_| unwritten())?)
+}
+
+/// All containers of the cluster; or that of a name or an id, and else the last rejection of that name.
+pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
+    let Some(joined) = cluster.joined() else {
+        return respond(&json!([]));
+    };
+    let view = joined.store.synced().await?;
+    let mut rows = explain(&view);
+    if let Some(Path(name)) = name {
+        rows.retain(|row| row.name == name || name.len() >= 12 && row.id.starts_with(&name));
+        if rows.is_empty() {
+            rows.extend(explain_rejection(&view, &name));
+        }
+    }
+    respond(&rows)
+}
+
+pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
+    respond(&rebalance(&joined.store.synced().await?.state))
+}
+
+/// Asks the scheduler to move a container to a host.
+pub(super) async fn order_move(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let (view, MoveRow { id, to, .. }) = (joined.store.synced().await?, parse(&body)?);
+    let to = joined.row(&to)?.host.id;
+    let container = view.containers.get(&id);
+    let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
+    match joined.store.write_for_client(&order(&id, container, &to)).await {
+        CommitOutcome::Applied => respond(&()),
+        CommitOutcome::Rejected | CommitOutcome::Unknown => Err(unwritten()),
+    }
+}

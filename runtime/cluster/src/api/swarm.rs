@@ -1,0 +1,70 @@
+//! `docker swarm init`, `join`, `join-token` and `leave`, which `berth up`, `join` and `leave` use too.
+
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{Query, State};
+use http::{Method, Uri};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{ApiResult, Flag, ForceQuery, InCluster, parse, respond};
+use crate::cluster::Cluster;
+use crate::error::ClusterError;
+
+pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
+    let request: Value = parse(&body)?;
+    let text = |name: &str| request[name].as_str().unwrap_or_default();
+    respond(&cluster.up(text("ListenAddr"), text("AdvertiseAddr")).await?)
+}
+
+pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
+    respond(&cluster.join(&parse(&body)?).await?)
+}
+
+pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Query<ForceQuery>) -> ApiResult {
+    respond(&json!({ "Notes": cluster.leave(query.force.0).await? }))
+}
+
+pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
+    let token = cluster.token(false).await?;
+    respond(&json!({
+        "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
+        "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
+            "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
+        // There is one kind of host.
+        "JoinTokens": { "Worker": token, "Manager": token },
+    }))
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct UpdateQuery {
+    rotate_worker_token: Flag,
+    rotate_manager_token: Flag,
+}
+
+/// Of a Swarm's settings only the request for another token has an effect.
+pub(super) async fn update(
+    State(cluster): State<Arc<Cluster>>,
+    _: InCluster,
+    Query(query): Query<UpdateQuery>,
+) -> ApiResult {
+    if query.rotate_worker_token.0 || query.rotate_manager_token.0 {
+        cluster.token(true).await?;
+    }
+    respond(&())
+}
+
+/// Services, tasks, secrets and configs.
+pub(super) async fn unsupported(_: InCluster, method: Method, uri: Uri) -> ClusterError {
+    let segments: Vec<_> = uri.path().split('/').skip(1).collect();
+    match segments[..] {
+        // `docker inspect NAME` tries each kind, and gives up at any other error than this one.
+        [kind, name] if method == Method::GET => {
+            let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
+            ClusterError::NotFound(format!("{} {name} not found", kind.trim_end_matches('s')))
+        }
+        _ => ClusterError::NotImplemented(format!("Swarm's {} are not supported yet", segments[0])),
+    }
+}

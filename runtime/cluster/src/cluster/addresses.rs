@@ -1,0 +1,180 @@
+//! Where a host listens, and where the others reach it.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+
+use nix::ifaddrs::getifaddrs;
+use tokio::net::lookup_host;
+
+use crate::error::ClusterError;
+use crate::membership::join::{PORT, address_towards};
+
+/// Interfaces that lead to containers, and to no other host.
+const INNER: [&str; 6] = ["lo", "berth", "docker", "br-", "veth", "virbr"];
+/// Where this host listens and is reached.
+pub(super) struct Addresses {
+    pub(super) listen: SocketAddr,
+    pub(super) address: String,
+    pub(super) port: u16,
+}
+
+pub(super) fn with_port(text: &str, port: u16) -> String {
+    let has_port = text.rsplit_once(':').is_some_and(|(host, port)| {
+        port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
+    });
+    if has_port {
+        text.to_owned()
+    } else {
+        crate::state::view::host_port(text.trim_start_matches('[').trim_end_matches(']'), port)
+    }
+}
+
+pub(super) async fn first_address(endpoints: &[String]) -> Option<SocketAddr> {
+    for resolve in endpoints {
+        if let Ok(mut found) = lookup_host(resolve).await
+            && let Some(found) = found.next()
+        {
+            return Some(found);
+        }
+    }
+    None
+}
+
+/// Where to listen and what to tell others. What is told is proved by the call of another host and not looked up among the interfaces:
+/// behind an address translation none has it.
+pub(super) async fn resolve(
+    listen: &str,
+    advertise: &str,
+    other: Option<SocketAddr>,
+    bridge: &str,
+) -> Result<Addresses, ClusterError> {
+    let interfaces = interfaces();
+    let everywhere: IpAddr = if Path::new("/proc/net/if_inet6").exists() {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    };
+    let split = |text: &str, port: u16| {
+        let whole = with_port(text, port);
+        let (host, port) = whole.rsplit_once(':').unwrap_or((&whole, ""));
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        (host, port.parse::<u16>().unwrap_or(PORT))
+    };
+    let of_interface = |name: &str| {
+        interfaces
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, address)| *address)
+    };
+    let (host, port) = split(listen, PORT);
+    let address = match host.as_str() {
+        // What docker's client sends when nothing was said.
+        "" | "0.0.0.0" | "::" => everywhere,
+        name => of_interface(name).or_else(|| name.parse().ok()).ok_or_else(|| {
+            ClusterError::bad_request(format!(
+                "--listen-addr {listen:?}: it must be an address of this host"
+            ))
+        })?,
+    };
+    let listen = SocketAddr::new(address, port);
+    let (host, port) = split(advertise, port);
+    if !host.is_empty() {
+        let address = of_interface(&host).map_or(host, |address| address.to_string());
+        return Ok(Addresses {
+            listen,
+            address,
+            port,
+        });
+    }
+    let address = if listen.ip().is_unspecified() {
+        own_address(other, bridge)?
+    } else {
+        listen.ip()
+    };
+    Ok(Addresses {
+        listen,
+        address: address.to_string(),
+        port,
+    })
+}
+
+fn interfaces() -> Vec<(String, IpAddr)> {
+    let found = getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let address = interface.address?;
+        let address = address
+            .as_sockaddr_in()
+            .map(|address| IpAddr::V4(address.ip()))
+            .or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))?;
+        Some((interface.interface_name, address))
+    });
+    found.collect()
+}
+
+/// Whether an interface of this host has an address.
+pub(super) fn is_own(address: &str) -> bool {
+    address
+        .parse::<IpAddr>()
+        .is_ok_and(|address| UdpSocket::bind((address, 0)).is_ok())
+}
+
+/// The address on the way to another host. Without one that on the way to everywhere, or the first that leads to no container.
+pub(super) fn own_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, ClusterError> {
+    if let Some(other) = other {
+        // Any other address would be a guess, and the other hosts would be told it.
+        return address_towards(other).map_err(|error| {
+            ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip()))
+        });
+    }
+    let is_inner = |name: &str| name.starts_with(bridge) || INNER.iter().any(|inner| name.starts_with(inner));
+    let outer = interfaces().into_iter().filter(|(name, _)| !is_inner(name));
+    let outer: Vec<IpAddr> = outer.map(|(_, address)| address).collect();
+    // Nothing is sent; the address belongs to nobody.
+    let routed = address_towards(SocketAddr::from(([203, 0, 113, 1], PORT))).ok();
+    let found = routed
+        .filter(|address| outer.contains(address))
+        .or_else(|| outer.into_iter().find(IpAddr::is_ipv4));
+    found.ok_or_else(|| {
+        ClusterError::bad_request(
+            "this host has no address by which others could reach it: name one with --advertise-addr",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_may_lack_their_port() {
+        for (text, wanted) in [
+            ("192.0.2.1", "192.0.2.1:2377"),
+            ("192.0.2.1:5", "192.0.2.1:5"),
+            ("2001:db8::1", "[2001:db8::1]:2377"),
+            ("[2001:db8::1]", "[2001:db8::1]:2377"),
+            ("[2001:db8::1]:5", "[2001:db8::1]:5"),
+            ("host", "host:2377"),
+        ] {
+            assert_eq!(with_port(text, PORT), wanted);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_told_to_others_need_not_be_an_address_of_this_host() {
+        let told = |listen, advertise| async move {
+            let resolve = resolve(listen, advertise, None, "berth0").await?;
+            Ok::<_, ClusterError>((resolve.listen.port(), resolve.address, resolve.port))
+        };
+        let wanted = |listen, address: &str, port| Ok((listen, address.to_owned(), port));
+        assert_eq!(
+            told("0.0.0.0:2377", "198.51.100.7").await,
+            wanted(2377, "198.51.100.7", 2377)
+        );
+        assert_eq!(
+            told("127.0.0.1:9", "198.51.100.7:10").await,
+            wanted(9, "198.51.100.7", 10)
+        );
+        assert_eq!(told("127.0.0.1:9", "").await, wanted(9, "127.0.0.1", 9));
+        assert_eq!(told("", "lo").await, wanted(2377, "127.0.0.1", 2377));
+        assert!(told("nonsense", "").await.is_err());
+    }
+}

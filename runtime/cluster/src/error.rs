@@ -1,0 +1,62 @@
+//! The errors of the cluster. Each has an HTTP status, and a message that names the next step where there is one.
+
+use berth_wire::failure::chain;
+use http::StatusCode;
+
+/// Why a request failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterError {
+    /// The request is invalid.
+    #[error("{0}")]
+    BadRequest(String),
+    /// The caller is no host of the cluster, or its token has expired.
+    #[error("{0}")]
+    Forbidden(String),
+    /// No such host, container or route.
+    #[error("{0}")]
+    NotFound(String),
+    /// A name is in use.
+    #[error("{0}")]
+    Conflict(String),
+    /// A feature of Swarm that Berth lacks.
+    #[error("{0}")]
+    NotImplemented(String),
+    /// The request may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An unexpected failure on this host.
+    #[error("{0}")]
+    Internal(String),
+    /// The error response of an engine, the scheduler or another host.
+    #[error("{1}")]
+    Upstream(StatusCode, String),
+}
+
+impl ClusterError {
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
+        Self::BadRequest(message.into())
+    }
+
+    /// [`Self::Unavailable`].
+    #[must_use]
+    pub fn unavailable(message: impl Into<String>) -> Self {
+        Self::Unavailable(message.into())
+    }
+
+    pub(crate) fn internal(action: &str, error: &(dyn std::error::Error + 'static)) -> Self {
+        Self::Internal(format!("{action}: {}", chain(error)))
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::BadRequest(_) => StatusCode::BAD_REQUEST,
+            Self::Forbidden(_) => StatusCode::FORBIDDEN,
+            Self::NotFound(_) => StatusCode::NOT_FOUND,
+            Self::Conflict(_) => StatusCode::CONFLICT,
+            Self::NotImplemented(_) => StatusCode::NOT_IMPLEMENTED,
+            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Upstream(status, _) => *status,
+        }
+    }
+}

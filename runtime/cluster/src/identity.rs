@@ -1,0 +1,126 @@
+//! Who this host is: its id, its document, and the files and certificates that prove it.
+
+pub(crate) mod authority;
+pub(crate) mod machine;
+pub(crate) mod own_host;
+pub(crate) mod token;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use berth_scheduler::Agent;
+use berth_wire::cluster::HostDocument;
+
+use crate::error::ClusterError;
+use own_host::{Folder, OwnHost};
+
+/// What a duplicate logs, and responds to commands that it refuses.
+pub(crate) const DUPLICATE: &str = "this machine has a copied disk: another machine is the same host of the cluster, so this one takes no \
+    part in it and serves no keys. Run berth leave here, and then berth join";
+
+/// The part of a host's document that its process is started with.
+#[derive(Debug)]
+pub(crate) struct Description {
+    pub(crate) version: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) facts: BTreeMap<String, String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Identity {
+    pub(crate) id: String,
+    /// The secret that all hosts of the cluster share.
+    pub(crate) key: String,
+    /// The value of the host's lease, another one after each start.
+    pub(crate) lease: String,
+    pub(crate) folder: Folder,
+    description: Description,
+    own: Mutex<OwnHost>,
+    /// Another machine is this host.
+    duplicate: AtomicBool,
+}
+
+impl Identity {
+    pub(crate) fn new(own: OwnHost, folder: Folder, description: Description) -> Result<Self, ClusterError> {
+        Ok(Self {
+            id: own.id.clone(),
+            key: own.key.clone(),
+            lease: random_id()?,
+            folder,
+            description,
+            own: Mutex::new(own),
+            duplicate: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn own(&self) -> OwnHost {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.own().name
+    }
+
+    pub(crate) fn as_agent(&self) -> Agent<'_> {
+        Agent {
+            host: &self.id,
+            lease: &self.lease,
+        }
+    }
+
+    /// Changes `host.json`, and then its copy in memory.
+    pub(crate) fn change_own(&self, change: impl FnOnce(&mut OwnHost)) -> Result<OwnHost, ClusterError> {
+        let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = own.clone();
+        change(&mut changed);
+        if changed != *own {
+            self.folder.set_host(&changed)?;
+            own.clone_from(&changed);
+        }
+        Ok(changed)
+    }
+
+    /// The host's document in the store.
+    pub(crate) fn document(&self) -> HostDocument {
+        let own = self.own();
+        HostDocument {
+            is_member: own.is_member,
+            since: own.since,
+            labels: self.description.labels.clone(),
+            facts: self.description.facts.clone(),
+            takes_containers: true,
+            ..machine::describe(
+                own.id,
+                &own.name,
+                &self.description.version,
+                own.address,
+                own.port,
+            )
+        }
+    }
+
+    pub(crate) fn is_duplicate(&self) -> bool {
+        self.duplicate.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn mark_duplicate(&self) {
+        self.duplicate.store(true, Ordering::Relaxed);
+    }
+
+    /// An error on a duplicate.
+    pub(crate) fn reject_on_duplicate(&self) -> Result<(), ClusterError> {
+        if self.is_duplicate() {
+            return Err(ClusterError::unavailable(DUPLICATE));
+        }
+        Ok(())
+    }
+}
+
+/// 128 random bits in hexadecimal digits.
+pub(crate) fn random_id() -> Result<String, ClusterError> {
+    let mut bytes = [0_u8; 16];
+    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
+        .map_err(|error| ClusterError::internal("getting random numbers", &error))?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}

@@ -1,0 +1,63 @@
+//! The machine that this host runs on.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use berth_wire::cluster::{FORMAT, HostDocument};
+
+/// A host's name stands in URLs and certificates.
+const MAX_NAME_BYTES: usize = 63;
+
+/// What this machine is. The name of the machine is a label: whoever sends it may not be the first.
+pub(crate) fn describe(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
+    let mut name: String = name
+        .chars()
+        .map(|letter| {
+            if letter.is_ascii_alphanumeric() || "-_.".contains(letter) {
+                letter
+            } else {
+                '-'
+            }
+        })
+        .take(MAX_NAME_BYTES - 4)
+        .collect();
+    if name.is_empty() {
+        name = "host".to_owned();
+    }
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    HostDocument {
+        format: FORMAT,
+        id,
+        name,
+        address,
+        port,
+        version: version.to_owned(),
+        cpus: u32::try_from(cpus).unwrap_or(u32::MAX),
+        memory: memory("MemTotal:"),
+        is_member: false,
+        since: now(),
+        ..HostDocument::default()
+    }
+}
+
+/// Seconds since 1970.
+pub(crate) fn now() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
+}
+
+/// The load average of the last minute.
+pub(crate) fn load() -> f64 {
+    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    text.split(' ')
+        .next()
+        .and_then(|first| first.parse().ok())
+        .unwrap_or(0.0)
+}
+
+/// A line of the kernel's account of memory, in bytes.
+pub(crate) fn memory(name: &str) -> u64 {
+    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
+    kibibytes.unwrap_or(0) * 1024
+}

@@ -1,0 +1,120 @@
+//! What `berth up` prints and `berth join` takes: where the cluster is, how it is known, and the secret that lets in.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use crate::error::ClusterError;
+
+/// What a token begins with.
+const PREFIX: &str = "berth-";
+/// The version of what follows.
+const VERSION: u8 = 1;
+/// Bytes of the authority's fingerprint.
+const FINGERPRINT: usize = 32;
+/// The most addresses that a token names.
+pub(crate) const MAX_ADDRESSES: usize = 3;
+
+/// A token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Token {
+    /// SHA-256 of the certificate of the cluster's authority.
+    pub(crate) fingerprint: [u8; FINGERPRINT],
+    /// Lets in until another one is made.
+    pub(crate) secret: String,
+    /// `HOST:PORT` of hosts that take others in.
+    pub(crate) addresses: Vec<String>,
+}
+
+impl Token {
+    /// As people copy it.
+    pub(crate) fn text(&self) -> String {
+        let mut bytes = vec![VERSION];
+        bytes.extend(self.fingerprint);
+        bytes.extend(format!("{}\n{}", self.secret, self.addresses.join("\n")).bytes());
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// Reads one that was copied, maybe in several lines, in quotes or with the command in front.
+    pub(crate) fn read(text: &str) -> Result<Self, ClusterError> {
+        let bad_request =
+            || ClusterError::bad_request("this is no token: copy the whole line that berth up prints");
+        let plain: String = text
+            .chars()
+            .filter(|letter| letter.is_ascii_alphanumeric() || "-_".contains(*letter))
+            .collect();
+        let (_, encoded) = plain.split_once(PREFIX).ok_or_else(bad_request)?;
+        let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| bad_request())?;
+        let (version, rest) = bytes.split_first().ok_or_else(bad_request)?;
+        if *version != VERSION {
+            return Err(ClusterError::bad_request(
+                "the token is of a newer berth: install the same version on this host",
+            ));
+        }
+        let (fingerprint, rest) = rest.split_first_chunk().ok_or_else(bad_request)?;
+        let rest = str::from_utf8(rest).map_err(|_| bad_request())?;
+        let mut lines = rest.split('\n').map(str::to_owned);
+        let secret = lines
+            .next()
+            .filter(|secret| !secret.is_empty())
+            .ok_or_else(bad_request)?;
+        let addresses: Vec<String> = lines.collect();
+        let has_port = |address: &String| {
+            address
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        };
+        if addresses.is_empty()
+            || !addresses
+                .iter()
+                .all(|address| address.is_empty() || has_port(address))
+        {
+            return Err(ClusterError::bad_request(
+                "the token is incomplete: copy the whole line that berth up prints",
+            ));
+        }
+        Ok(Self {
+            fingerprint: *fingerprint,
+            secret,
+            addresses: addresses
+                .into_iter()
+                .filter(|address| !address.is_empty())
+                .collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_read_as_people_copy_them() {
+        let token = Token {
+            fingerprint: [7; 32],
+            secret: "0123".to_owned(),
+            addresses: vec!["192.0.2.1:2377".to_owned(), "[2001:db8::1]:2377".to_owned()],
+        };
+        let text = token.text();
+        let (first, second) = text.split_at(20);
+        for copied in [
+            text.clone(),
+            format!("  {text}\r\n"),
+            format!("\"{text}\""),
+            format!("berth join {text}"),
+            format!("{first}\n{second}"),
+        ] {
+            assert_eq!(Token::read(&copied), Ok(token.clone()), "{copied:?}");
+        }
+        for bad_request in [
+            "",
+            "berth-",
+            "SWMTKN-1-x-y",
+            &text[..30],
+            &text[..54],
+            &text[..66],
+            "berth-AA",
+        ] {
+            assert!(Token::read(bad_request).is_err(), "{bad_request:?}");
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Which hosts belong to the cluster, and what each reports about itself.
+
+pub(crate) mod heartbeat;
+pub(crate) mod host_status;
+pub(crate) mod join;
+pub(crate) mod peer_server;
+pub(crate) mod roles;

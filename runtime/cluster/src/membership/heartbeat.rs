@@ -1,0 +1,139 @@
+//! The lease that shows the other hosts that this one is alive.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::announce::BEAT;
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
+use berth_discovery::follow::{KEPT_CONNECTION, until_multiple_of};
+use berth_scheduler::AWAY;
+use berth_scheduler::keys::of as key;
+use berth_sdk::{EtcdClient, SetOptions};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use crate::agent::AgentState;
+use crate::state::WRITE_TIMEOUT;
+use crate::transport::relay::Upstreams;
+
+/// Seconds that a host counts as there without a word. It says one at each [`BEAT`]: two may be lost.
+const LEASE: u64 = 3 * BEAT.as_secs();
+/// When a renewal takes longer, a gateway looks for a better member.
+const SLOW_RENEWAL: Duration = Duration::from_millis(700);
+/// Seconds that it counts as there after its process has ended and left the containers running.
+const STRETCHED: u64 = 60;
+/// A second stranger's value in the lease within this time shows a copy of the host; one alone may be a restored backup.
+const SUSPICION: Duration = Duration::from_secs(30);
+/// Pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(crate) struct Heartbeat {
+    /// The renewals keep its connection open, also for the rare status.
+    pub(crate) client: EtcdClient,
+    /// When the lease was last renewed, or this process has started.
+    pub(crate) renewed: watch::Sender<Instant>,
+    agent: Arc<AgentState>,
+    upstreams: Arc<Upstreams>,
+}
+
+impl Heartbeat {
+    pub(crate) fn new(agent: Arc<AgentState>, upstreams: Arc<Upstreams>) -> Self {
+        Self {
+            client: agent
+                .store
+                .client
+                .clone()
+                .keeping_connections_for(KEPT_CONNECTION),
+            renewed: watch::Sender::new(Instant::now()),
+            agent,
+            upstreams,
+        }
+    }
+
+    /// Holds the lease of a host for as long as it runs.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let store = self.client.clone().with_limit(WRITE_TIMEOUT);
+        let (id, lease) = (&self.agent.identity.id, &self.agent.identity.lease);
+        let key = key("leases", id);
+        let (mut is_held, mut suspected) = (false, None::<Instant>);
+        loop {
+            if !is_held {
+                self.agent.fencing.lose();
+            }
+            let write = self.agent.begin_lease_write();
+            let options = SetOptions {
+                ttl: Some(LEASE),
+                refresh: !write.is_visible,
+                prev_value: is_held.then(|| lease.clone()),
+                ..SetOptions::default()
+            };
+            let begun = Instant::now();
+            let mut renewal = std::pin::pin!(store.set(&key, lease, &options));
+            let prompt = timeout_at(begun + SLOW_RENEWAL, &mut renewal).await;
+            if !matches!(prompt, Ok(Ok(_))) {
+                self.upstreams.suspected.notify_one();
+            }
+            let result = match prompt {
+                Ok(result) => result,
+                Err(_) => renewal.await,
+            };
+            match result {
+                Ok(response) => {
+                    self.renewed.send_replace(Instant::now());
+                    self.agent
+                        .confirm_lease_write(write, LEASE, response.event.node.modified_index)
+                        .await;
+                    is_held = true;
+                    // All hosts renew at the same moments: their writes share a flush, and the leases of hosts that vanish together end together.
+                    sleep(until_multiple_of(BEAT)).await;
+                }
+                Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
+                    is_held = false;
+                    if suspected
+                        .replace(Instant::now())
+                        .is_some_and(|last| last.elapsed() < SUSPICION)
+                    {
+                        tracing::error!(
+                            host = id,
+                            "another machine is this host of the cluster, too: one is a copy of the other. Run berth leave on the \
+                         copy, and then berth join"
+                        );
+                        sleep(Duration::from_secs(LEASE)).await;
+                    }
+                }
+                Err(error) if is_held && error.store_code() == Some(KEY_NOT_FOUND) => is_held = false,
+                Err(error) => {
+                    tracing::debug!(error = error.chain(), "the host's lease was not renewed");
+                    sleep_until(begun + RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Tells the others that this process ends and its containers run on.
+    pub(crate) async fn extend_lease(&self) {
+        let options = SetOptions {
+            ttl: Some(STRETCHED),
+            prev_value: Some(self.agent.identity.lease.clone()),
+            ..SetOptions::default()
+        };
+        let mut write = self.agent.begin_lease_write();
+        write.is_visible = false;
+        match self
+            .agent
+            .store
+            .writer
+            .set(&key("leases", &self.agent.identity.id), AWAY, &options)
+            .await
+        {
+            // The next process may shorten the lease to the usual time.
+            Ok(response) => {
+                self.agent
+                    .confirm_lease_write(write, LEASE, response.event.node.modified_index)
+                    .await
+            }
+            Err(error) => tracing::debug!(error = error.chain(), "the host's lease was not stretched"),
+        }
+    }
+}

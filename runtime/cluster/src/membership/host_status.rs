@@ -1,0 +1,201 @@
+//! Reports the containers, images and load of this host. Other hosts use the report while this one is down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::follow::until_multiple_of;
+use berth_scheduler::keys::of as key;
+use berth_sdk::{EtcdClient, SetOptions};
+use berth_wire::cluster::{HostStatus, Inventory};
+use berth_wire::docker::ContainerSummary;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::agent::AgentState;
+use crate::agent::documents::{is_anonymous, is_user_network};
+use crate::error::ClusterError;
+use crate::identity::machine::{load, memory, now};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A burst of changes becomes one document.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// How often load and memory are looked at when nothing else has changed.
+const UPKEEP: Duration = Duration::from_secs(30);
+/// Every host hears of every status, so a load is news only when it is off by this much, and by this share of itself.
+const LOAD_STEP: f64 = 0.2;
+/// Free memory is news when it is off by one of so many parts of all memory.
+const MEMORY_STEPS: u64 = 50;
+/// The longest document: the store takes 1.5 MB, some of which the form needs.
+const MAX_STATUS_BYTES: usize = 1 << 20;
+/// Images, volumes and networks that a host tells of; the others count only while it answers.
+const MAX_LISTED: usize = 1_000;
+
+/// Tells what runs here and what the host has, whenever that changes.
+pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
+    let key = key("status", &agent.identity.id);
+    let (mut reported, mut due) = (None, Instant::now());
+    loop {
+        let is_due = due <= Instant::now();
+        let reporting = async {
+            let status = HostStatus {
+                containers: containers(&agent).await?,
+                load: load(),
+                memory_free: memory("MemAvailable:"),
+                time: now(),
+                inventory: inventory(&agent).await?,
+            };
+            let is_reported = reported.as_ref().is_some_and(|reported: &HostStatus| {
+                let is_same =
+                    reported.containers == status.containers && reported.inventory == status.inventory;
+                // A restored backup has an older status, or none.
+                let is_stored = || {
+                    agent
+                        .store
+                        .view
+                        .borrow()
+                        .status
+                        .get(&agent.identity.id)
+                        .is_some_and(|stored| stored.time == reported.time)
+                };
+                is_same && (!is_due || is_stored() && is_as_busy(reported, &status, memory("MemTotal:")))
+            });
+            if !is_reported {
+                let written = store.set(&key, &text_of(&status), &SetOptions::default()).await;
+                written.map_err(|error| ClusterError::unavailable(error.chain()))?;
+                reported = Some(status);
+            }
+            Ok::<_, ClusterError>(())
+        };
+        if let Err(error) = reporting.await {
+            tracing::debug!(reason = %error, "the host's containers were not told");
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        }
+        if is_due {
+            due = Instant::now() + until_multiple_of(UPKEEP);
+        }
+        drop(timeout_at(due, agent.events.for_status.notified()).await);
+        sleep(DEBOUNCE).await;
+    }
+}
+
+/// Whether load and free memory are still about what was told.
+fn is_as_busy(reported: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
+    (reported.load - now.load).abs() < LOAD_STEP * reported.load.max(1.0)
+        && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_STEPS
+}
+
+async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
+    let mut containers = agent.engines.local().containers().await?;
+    for container in &mut containers {
+        // It says how long ago something was, and would change all the time.
+        container.status.clear();
+    }
+    Ok(containers)
+}
+
+async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
+    let engine = agent.engines.local();
+    let (images, networks) = (engine.images(false).await?, engine.networks().await?);
+    let volumes = engine.volume_names().await?.into_iter();
+    let networks = networks
+        .into_iter()
+        .filter(|network| is_user_network(&network.name));
+    Ok(Inventory {
+        images: images
+            .into_iter()
+            .take(MAX_LISTED)
+            .map(|image| (image.id, image.repo_tags))
+            .collect(),
+        volumes: volumes
+            .filter(|name| !is_anonymous(name))
+            .take(MAX_LISTED)
+            .collect(),
+        networks: networks
+            .take(MAX_LISTED)
+            .map(|network| (network.id, network.name))
+            .collect(),
+        reserved: agent.reserved(),
+    })
+}
+
+/// With thousands of containers the labels go first, then the containers that do not run.
+fn text_of(status: &HostStatus) -> String {
+    let text = |status: &HostStatus| serde_json::to_string(status).unwrap_or_default();
+    let whole = text(status);
+    if whole.len() <= MAX_STATUS_BYTES {
+        return whole;
+    }
+    let mut less = status.clone();
+    for container in &mut less.containers {
+        container.labels.clear();
+        container.mounts.clear();
+        container.network_settings.networks.clear();
+    }
+    if text(&less).len() > MAX_STATUS_BYTES {
+        less.containers.retain(|container| container.state == "running");
+    }
+    while text(&less).len() > MAX_STATUS_BYTES {
+        if less.containers.is_empty() {
+            less.inventory = Inventory::default();
+        }
+        less.containers.truncate(less.containers.len() / 2);
+    }
+    text(&less)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_containers_fit_into_a_document() {
+        let container = |number: usize| ContainerSummary {
+            id: format!("{number:064}"),
+            state: if number.is_multiple_of(2) {
+                "running"
+            } else {
+                "exited"
+            }
+            .to_owned(),
+            labels: [("label".to_owned(), "x".repeat(500))].into(),
+            ..ContainerSummary::default()
+        };
+        let of = |count: usize| HostStatus {
+            containers: (0..count).map(container).collect(),
+            ..HostStatus::default()
+        };
+        for count in [0, 100, 2_000, 20_000] {
+            let text = text_of(&of(count));
+            assert!(text.len() <= MAX_STATUS_BYTES, "{count}: {}", text.len());
+            let read: HostStatus = serde_json::from_str(&text).expect("a document");
+            assert_eq!(read.containers.is_empty(), count == 0);
+        }
+    }
+
+    #[test]
+    fn small_changes_of_load_and_memory_are_not_reported() {
+        let status = |(load, memory_free)| HostStatus {
+            load,
+            memory_free,
+            ..HostStatus::default()
+        };
+        for (reported, now, is_change) in [
+            ((0.0, 500), (0.15, 490), false),
+            ((0.0, 500), (0.25, 500), true),
+            ((8.0, 500), (9.0, 510), false),
+            ((8.0, 500), (6.0, 500), true),
+            ((0.0, 500), (0.0, 470), true),
+        ] {
+            assert_eq!(
+                !is_as_busy(&status(reported), &status(now), 1_000),
+                is_change,
+                "{now:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_host_has_memory() {
+        assert!(memory("MemTotal:") > memory("MemAvailable:"));
+    }
+}

@@ -1,0 +1,335 @@
+//! Taking a host in: what the two sides say to each other, and everything that is checked before anything changes.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_sdk::{EtcdClient, GetOptions, SdkError};
+use berth_wire::cluster::{FORMAT, HostDocument};
+use berth_wire::transaction::{Condition, Transaction, Write};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use crate::error::ClusterError;
+use crate::identity::authority::Pair;
+use crate::identity::machine::now;
+use crate::identity::token::Token;
+use crate::state::commit::is_conflict;
+use crate::state::commit::write_host;
+use crate::state::view::{Confirmed, View, host_port};
+use crate::transport::http::post_json;
+use crate::transport::tls::connect_pinned;
+use berth_scheduler::keys::{membership, of as key};
+
+/// The requests at the entrance.
+pub(crate) const JOIN: &str = "/join";
+pub(crate) const RENEW: &str = "/renew";
+pub(crate) const DUPLICATE: &str = "/duplicate";
+pub(crate) const AUTHORITY_KEY: &str = "/authority";
+
+/// Where other hosts reach one, unless something else is said.
+pub(crate) const PORT: u16 = 2377;
+
+/// Longest wait for the host that takes this one in. It calls back twice.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for a host that is called back.
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Clocks that differ by more seconds are put right first.
+const MAX_SKEW: i64 = 60;
+
+/// A host that wants to join.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Applicant {
+    pub(crate) secret: String,
+    pub(crate) public_key: String,
+    /// What it says to whoever calls it back.
+    pub(crate) password: String,
+    pub(crate) peer_port: u16,
+    /// Its clock, in seconds since 1970.
+    pub(crate) time: i64,
+    pub(crate) host: HostDocument,
+}
+
+/// What a host gets that was taken in.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Admission {
+    pub(crate) certificate: String,
+    pub(crate) authority: String,
+    /// What all hosts of the cluster know.
+    pub(crate) key: String,
+    /// Its name may be taken.
+    pub(crate) host: HostDocument,
+    /// Hosts that have a member of the store.
+    #[serde(rename = "entrances")]
+    pub(crate) peers: Vec<String>,
+}
+
+/// A new certificate for a host that has one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Renewal {
+    pub(crate) public_key: String,
+}
+
+/// The answer, also to a member that needs the authority's key.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Granted {
+    pub(crate) text: String,
+}
+
+/// The address of this host on the way to another one. Nothing is sent for that.
+pub(crate) fn address_towards(other: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = if other.is_ipv4() {
+        std::net::Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        std::net::Ipv6Addr::UNSPECIFIED.into()
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(other)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Asks one host after the other, and gives the answer of the first that is reached.
+pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admission, ClusterError> {
+    let mut silent = Vec::new();
+    for endpoint in &token.addresses {
+        match connect_pinned(endpoint, token.fingerprint).await {
+            Ok(stream) => return post_json(stream, JOIN, applicant, RESPONSE_TIMEOUT).await,
+            Err(error) => silent.push(format!("{endpoint}: {error}")),
+        }
+    }
+    Err(ClusterError::unavailable(format!(
+        "no host of the cluster is reached from here ({}): open its port {PORT} for this host, or name another address with \
+         --remote-addr. If that is not the host's address and port, the token was cut short",
+        silent.join("; ")
+    )))
+}
+
+/// Says a password to everybody who connects: the other host proves by it that it reaches this one, and no other.
+pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        // Whoever does not listen was another one.
+        drop(stream.write_all(password.as_bytes()).await);
+    }
+}
+
+/// Whether a port is that of the host that says this.
+async fn is_challenge_met(endpoint: &str, password: &str) -> io::Result<bool> {
+    let reading = async {
+        let stream = TcpStream::connect(endpoint).await?;
+        let mut received = String::new();
+        stream.take(256).read_to_string(&mut received).await?;
+        Ok(received == password)
+    };
+    timeout(CALLBACK_TIMEOUT, reading)
+        .await
+        .map_err(|_| io::ErrorKind::TimedOut)?
+}
+
+/// What the host that takes others in knows.
+#[derive(Debug)]
+pub(crate) struct Host<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) own: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) authority: Pair,
+    pub(crate) store: &'a EtcdClient,
+    pub(crate) view: Arc<View>,
+}
+
+/// Takes a host in, if everything is as it should be.
+pub(crate) async fn admit(host: Host<'_>, applicant: Applicant) -> Result<Admission, ClusterError> {
+    check_secret(host.store, &applicant.secret).await?;
+    let asked = &applicant.host;
+    if asked.format != FORMAT {
+        return Err(ClusterError::bad_request(format!(
+            "this host has berth {}, which the hosts of the cluster do not understand: install their version",
+            asked.version
+        )));
+    }
+    check_clock(host.own, now(), applicant.time)?;
+    check_reachable(host.own, &applicant).await?;
+    let certificate = host.authority.sign(&asked.id, &applicant.public_key)?;
+    let document = register(&host, asked).await?;
+    tracing::info!(
+        host = document.name,
+        address = document.address,
+        "a host has joined"
+    );
+    Ok(Admission {
+        certificate,
+        authority: host.authority.certificate,
+        key: host.key.to_owned(),
+        host: document,
+        peers: host.view.members(""),
+    })
+}
+
+/// Adds a host under a free name. The write fails if another host has joined meanwhile, or if this one has left.
+async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument, ClusterError> {
+    let failed =
+        |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
+    loop {
+        let state = Confirmed::read(host.store).await.map_err(failed)?;
+        if !state.hosts.contains_key(host.id) {
+            return Err(ClusterError::unavailable(format!(
+                "{} has left the cluster",
+                host.own
+            )));
+        }
+        let is_replaced =
+            |old: &&Arc<HostDocument>| old.is_member && old.id != asked.id && old.address == asked.address;
+        if let Some(old) = state.hosts.values().find(is_replaced) {
+            return Err(ClusterError::bad_request(format!(
+                "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm {0} on another host \
+                 and join again",
+                old.name, old.address
+            )));
+        }
+        let document = HostDocument {
+            name: free_name(&state, &asked.id, &asked.name),
+            since: now(),
+            is_member: false,
+            ..asked.clone()
+        };
+        let still_here = Condition {
+            key: key("hosts", host.id),
+            prev_exist: Some(true),
+            ..Condition::default()
+        };
+        let text = serde_json::to_string(&document).unwrap_or_default();
+        let transaction = Transaction {
+            conditions: vec![state.no_host_joined(), still_here],
+            writes: vec![
+                Write::set(key("hosts", &document.id), text),
+                Write::set(membership(), &document.id),
+            ],
+        };
+        let written = match host.store.transaction(&transaction).await {
+            Err(error) if error.knows_no_transactions() => write_host(host.store, &document, true).await,
+            written => written.map(drop),
+        };
+        match written {
+            Ok(()) => return Ok(document),
+            // Another host was faster. The connection's timeout bounds the attempts.
+            Err(error) if is_conflict(&error) => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
+}
+
+async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), ClusterError> {
+    let options = GetOptions {
+        quorum: true,
+        ..GetOptions::default()
+    };
+    let known = match store.get(&key("tokens", "join"), options).await {
+        Ok(response) => response.event.node.value,
+        Err(error) if error.store_code().is_some() => None,
+        Err(error) => {
+            return Err(ClusterError::unavailable(format!(
+                "the cluster has no majority of its members now, and takes no host in: {}",
+                error.chain()
+            )));
+        }
+    };
+    if secret.is_empty() || known.as_deref() != Some(secret) {
+        return Err(ClusterError::Forbidden(
+            "the token does not hold any more: berth up on a host of the cluster prints a new one".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+fn check_clock(own: &str, own_time: i64, time: i64) -> Result<(), ClusterError> {
+    let ahead = time.saturating_sub(own_time);
+    if ahead.abs() <= MAX_SKEW {
+        return Ok(());
+    }
+    let (length, unit) = match ahead.abs() {
+        seconds @ ..120 => (seconds, "seconds"),
+        seconds @ ..7_200 => (seconds / 60, "minutes"),
+        seconds @ ..172_800 => (seconds / 3_600, "hours"),
+        seconds => (seconds / 86_400, "days"),
+    };
+    let way = if ahead > 0 { "ahead of" } else { "behind" };
+    Err(ClusterError::bad_request(format!(
+        "the clock of this host is {length} {unit} {way} that of {own}: set it (timedatectl set-ntp true), and join again"
+    )))
+}
+
+/// Both ports of a host have to be reached from here: others will call it.
+async fn check_reachable(own: &str, applicant: &Applicant) -> Result<(), ClusterError> {
+    let asked = &applicant.host;
+    let closed = |port: u16, why: String| {
+        ClusterError::bad_request(format!(
+            "{own} does not reach this host at {}: {why}. Open port {port} for the hosts of the cluster, or name the address \
+             by which they reach this one with --advertise-addr",
+            host_port(&asked.address, port)
+        ))
+    };
+    match is_challenge_met(&host_port(&asked.address, asked.port), &applicant.password).await {
+        Ok(true) => {}
+        Ok(false) => return Err(closed(asked.port, "another host answers there".to_owned())),
+        Err(error) => return Err(closed(asked.port, error.to_string())),
+    }
+    let peers = TcpStream::connect(host_port(&asked.address, applicant.peer_port));
+    match timeout(CALLBACK_TIMEOUT, peers).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(closed(applicant.peer_port, error.to_string())),
+        Err(_) => Err(closed(applicant.peer_port, "no answer".to_owned())),
+    }
+}
+
+/// The name of a host, with a number behind it if another one has it already.
+fn free_name(view: &View, id: &str, name: &str) -> String {
+    let is_taken = |name: &str| view.hosts.values().any(|host| host.id != id && host.name == name);
+    let numbered = (2..).map(|number| format!("{name}-{number}"));
+    let mut names = std::iter::once(name.to_owned()).chain(numbered);
+    names.find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::machine::describe;
+
+    #[test]
+    fn the_second_host_of_a_name_gets_a_number() {
+        let mut view = View::default();
+        assert_eq!(free_name(&view, "1", "raspberrypi"), "raspberrypi");
+        for (id, name) in [("1", "raspberrypi"), ("2", "raspberrypi-2")] {
+            let host = HostDocument {
+                id: id.to_owned(),
+                name: name.to_owned(),
+                ..HostDocument::default()
+            };
+            view.state.hosts.insert(id.to_owned(), Arc::new(host));
+        }
+        assert_eq!(free_name(&view, "3", "raspberrypi"), "raspberrypi-3");
+        assert_eq!(
+            free_name(&view, "1", "raspberrypi"),
+            "raspberrypi",
+            "it was there"
+        );
+        let host = describe("x".to_owned(), "my host,\n=", "1", String::new(), 1);
+        assert_eq!(host.name, "my-host---");
+        assert_eq!(describe("x".to_owned(), "", "1", String::new(), 1).name, "host");
+    }
+
+    #[test]
+    fn clocks_that_are_wrong_are_named() {
+        assert_eq!(check_clock("a", 1_000_000, 1_000_030), Ok(()));
+        for (time, description) in [
+            (1_000_000 + 3 * 3_600, "is 3 hours ahead of that of a"),
+            (1_000_000 - 3 * 3_600, "is 3 hours behind that of a"),
+            (1_000_000 - 90, "is 90 seconds behind that of a"),
+            (0, "is 11 days behind that of a"),
+        ] {
+            let refused = check_clock("a", 1_000_000, time).expect_err(description);
+            assert!(refused.to_string().contains(description), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Whose store is a member of the cluster's, and whose is a gateway to it; and what a process has to do for either.
+
+use std::fmt::Debug;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use berth_discovery::announce::Fencing;
+use berth_sdk::EtcdClient;
+use berth_wire::cluster::HostDocument;
+use tokio::net::UnixListener;
+
+use crate::error::ClusterError;
+use crate::state::view::View;
+
+/// Work that may be refused.
+pub type Working<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
+
+/// The parts of this process that a cluster changes.
+pub trait StoreHalf: Debug + Send + Sync {
+    /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
+    fn change(&self, to: StoreRole) -> Working<'_, ()>;
+
+    /// Sets aside the data saved by an earlier join, so that a later `leave` does not take it for that of the next join.
+    ///
+    /// # Errors
+    /// When the directory cannot be renamed.
+    fn retire_saved_store(&self) -> Result<(), ClusterError>;
+
+    /// Whether the store's directory holds a member's data, with the host's own data saved beside it.
+    fn has_saved_store(&self) -> bool;
+
+    /// The directories that were set aside since the last call.
+    fn take_set_aside(&self) -> Vec<PathBuf>;
+
+    /// Whether the other members have removed the member of this host.
+    fn was_removed(&self) -> bool;
+
+    /// The addresses for clients, those without TLS only.
+    fn addresses(&self) -> Vec<SocketAddr>;
+
+    /// Has containers registered as those of a cluster's host; `None`: as without a cluster.
+    fn advertise(&self, advertised: Option<Advertised>) -> Working<'_, ()>;
+
+    /// Opens the cluster's own socket.
+    fn open_socket(&self) -> Working<'_, UnixListener>;
+}
+
+/// How a host of a cluster registers its containers.
+#[derive(Debug, Clone)]
+pub struct Advertised {
+    /// Where other hosts reach its published ports.
+    pub address: String,
+    /// A client with the hosts' key.
+    pub store: EtcdClient,
+    /// What keeps it from registering containers that have moved.
+    pub fencing: Fencing,
+}
+
+/// What the store of a host is.
+#[derive(Debug, Clone)]
+pub enum StoreRole {
+    /// A store by itself, with the data that it has now.
+    Alone,
+    /// A store by itself, with the data that it had before the host joined. A member's data is set aside.
+    Restored,
+    /// A member of the cluster's store.
+    Member(MemberSettings),
+    /// None: the addresses for clients are free for a gateway's relay.
+    Nothing,
+    /// The same for a member that was removed: its data is set aside, and the host has what it had before it joined.
+    Removed,
+}
+
+/// Settings of a member beside those of the process.
+#[derive(Debug, Clone)]
+pub struct MemberSettings {
+    /// Its name, that of the host.
+    pub name: String,
+    /// The port for other members, on all addresses.
+    pub port: u16,
+    /// What others are told to use.
+    pub url: String,
+    /// `NAME=URL[,..]` of a cluster that it joins now; `None` for a member that is there.
+    pub initial_cluster: Option<String>,
+    /// Its certificate, with that of the authority, and its private key.
+    pub identity: PathBuf,
+    /// The authority's certificate.
+    pub authority: PathBuf,
+    /// The name that certificates of other members have.
+    pub certificate_name: String,
+    /// What all hosts of the cluster know.
+    pub key: String,
+    /// Votes are given so that their number is odd, while this says so.
+    pub odd_voters: Arc<AtomicBool>,
+}
+
+/// How many members a cluster has: one may be lost of three, two of five. Of two hosts one has a copy without a vote.
+fn wanted(hosts: usize) -> usize {
+    match hosts {
+        0..=2 => hosts,
+        3..=6 => 3,
+        _ => 5,
+    }
+}
+
+/// How many members are missing, if there are so many.
+pub(crate) fn vacancies(view: &View, members: usize) -> usize {
+    wanted(view.hosts.len()).saturating_sub(members)
+}
+
+/// Whether the store of a host should become a member: those that are longest there do.
+pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
+    let members = view.hosts.values().filter(|host| host.is_member).count();
+    let vacancies = vacancies(view, members);
+    let mut next: Vec<_> = view
+        .hosts
+        .values()
+        .filter(|host| !host.is_member && (view.silent_for(&host.id).is_none() || host.id == own))
+        .map(|host| (host.since, host.id.as_str()))
+        .collect();
+    next.sort_unstable();
+    next.iter().take(vacancies).any(|(_, id)| *id == own)
+}
+
+/// The member that a host is to replace: one that has been silent for so long, if this is the gateway that is longest there.
+pub(crate) fn to_replace<'a>(view: &'a View, own: &str, timeout: Duration) -> Option<&'a HostDocument> {
+    let gateways = view
+        .hosts
+        .values()
+        .filter(|host| !host.is_member && view.is_ready(&host.id));
+    let first = gateways.min_by_key(|host| (host.since, &host.id))?;
+    let mut members = view.hosts.values().filter(|host| host.is_member);
+    let lost = members.find(|host| view.silent_for(&host.id).is_some_and(|silent| silent >= timeout))?;
+    (first.id == own).then_some(lost)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(members: usize, others: usize) -> View {
+        let mut view = View::default();
+        for number in 0..members + others {
+            let host = HostDocument {
+                id: format!("{number:02}"),
+                is_member: number < members,
+                ..HostDocument::default()
+            };
+            view.state.hosts.insert(host.id.clone(), Arc::new(host));
+        }
+        view
+    }
+
+    #[test]
+    fn the_longest_there_become_members() {
+        for (members, others, wanted) in [
+            (1, 1, &["01"][..]),
+            (2, 1, &["02"]),
+            (3, 1, &[]),
+            (3, 3, &[]),
+            (3, 4, &["03", "04"]),
+            (5, 9, &[]),
+            (1, 3, &["01", "02"]),
+        ] {
+            let view = view(members, others);
+            let chosen: Vec<&str> = view
+                .hosts
+                .values()
+                .filter(|host| !host.is_member && should_be_member(&view, &host.id))
+                .map(|host| host.id.as_str())
+                .collect();
+            assert_eq!(chosen, wanted, "{members} members, {others} others");
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The cluster's own socket: Docker's API for the containers of all hosts.
+//!
+//! ```text
+//!   head of a request ──► whose is it? ──┬─► one host's: the connection goes on to its engine, byte by byte
+//!                                        └─► everybody's: all hosts are asked at once, and their answers become one
+//! ```
+//!
+//! Each request has a connection of its own, and so has each answer: the client is told so (`Connection: close`). What a client turns its
+//! connection into, a terminal or an archive, needs no word of this file.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use berth_wire::cluster::HostDocument;
+use http::StatusCode;
+use serde::Serialize;
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::agent::AgentState;
+use crate::error::ClusterError;
+use crate::identity::Identity;
+use crate::state::ClusterStore;
+use crate::transport::engine_api::RESPONSE_TIMEOUT;
+use crate::transport::engines::Engines;
+use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::BufferedResponse;
+use crate::transport::tls::CONNECT_TIMEOUT;
+use head::Head;
+
+mod commands;
+mod create;
+mod events;
+mod find;
+mod forward;
+mod head;
+mod images;
+mod lists;
+mod merge;
+mod names;
+mod networks;
+mod pins;
+mod request;
+mod volumes;
+
+/// Pause after an accept that failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What hosts have answered, this one first.
+type Responses = Vec<(Arc<HostDocument>, Result<BufferedResponse, ClusterError>)>;
+
+/// The door of a host.
+#[derive(Debug)]
+pub(crate) struct Router {
+    identity: Arc<Identity>,
+    store: Arc<ClusterStore>,
+    engines: Arc<Engines>,
+    agent: Arc<AgentState>,
+    /// The hosts of processes that were added to containers lately.
+    execs: Mutex<HashMap<String, String>>,
+    /// Names of `volume create` that no container has used yet.
+    requested_volumes: Mutex<HashSet<String>>,
+}
+
+/// Whose a request is.
+enum Route {
+    /// That of a host, with this target.
+    Forward(String, String),
+    /// It is answered here.
+    Respond(StatusCode, serde_json::Value),
+}
+
+impl Route {
+    fn json(document: &impl Serialize) -> Result<Route, ClusterError> {
+        let document = serde_json::to_value(document);
+        let document = document.map_err(|error| ClusterError::internal("writing an answer", &error))?;
+        Ok(Route::Respond(StatusCode::OK, document))
+    }
+}
+
+impl Router {
+    pub(crate) fn new(agent: Arc<AgentState>) -> Self {
+        Self {
+            identity: Arc::clone(&agent.identity),
+            store: Arc::clone(&agent.store),
+            engines: Arc::clone(&agent.engines),
+            agent,
+            execs: Mutex::default(),
+            requested_volumes: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
+        // They end with the door.
+        let mut clients = JoinSet::new();
+        loop {
+            while clients.try_join_next().is_some() {}
+            match listener.accept().await {
+                Ok((client, _)) => {
+                    self.engines.kept.wanted.notify_one();
+                    let router = Arc::clone(&self);
+                    clients.spawn(async move {
+                        if let Err(error) = router.serve_connection(client).await {
+                            tracing::debug!(%error, "a client of the cluster's socket has left");
+                        }
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a client of the cluster's socket was not taken");
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    async fn serve_connection(self: &Arc<Self>, mut client: UnixStream) -> io::Result<()> {
+        let Some(mut head) = Head::read(&mut client).await? else {
+            return Ok(());
+        };
+        let segments = head.segments();
+        let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+        let outcome = match (head.method.as_str(), &segments[..]) {
+            ("POST", ["swarm", "leave"]) => {
+                // Leaving closes this socket with its connections, and the client still needs the response.
+                let (router, plan) = (
+                    Arc::clone(self),
+                    Route::Forward(self.identity.id.clone(), head.target.clone()),
+                );
+                tokio::spawn(async move { router.carry_out(&head, client, Ok(plan)).await });
+                return Ok(());
+            }
+            (method, _) if self.identity.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
+                .identity
+                .reject_on_duplicate()
+                .map(|()| Route::Respond(StatusCode::OK, json!(null))),
+            ("GET", ["events"]) => return self.events(&head, client).await,
+            ("POST", ["containers", "create"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.create(&head, &body).await
+            }
+            ("POST", ["containers", reference, "update"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.update(&head, reference, &body).await
+            }
+            ("POST", ["volumes", "create"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.create_volume(&head, &body).await
+            }
+            ("POST", ["networks", network, "connect" | "disconnect"]) => {
+                let body = head.read_body(&mut client).await?;
+                self.of_network_change(&head, network, &body).await
+            }
+            _ => self.plan(&head, &segments).await,
+        };
+        self.carry_out(&head, client, outcome).await
+    }
+
+    async fn carry_out(
+        &self,
+        head: &Head,
+        mut client: UnixStream,
+        plan: Result<Route, ClusterError>,
+    ) -> io::Result<()> {
+        let (host, target) = match plan {
+            Ok(Route::Forward(host, target)) => (host, target),
+            Ok(Route::Respond(status, document)) => return respond(&mut client, status, &document).await,
+            Err(error) => return respond_with_error(&mut client, &error).await,
+        };
+        match self.engines.connect(&host).await {
+            Ok(engine) => {
+                forward::forward(client, engine, &head.with_target(&target), head.is_upgrade()).await
+            }
+            Err(error) => respond_with_error(&mut client, &error).await,
+        }
+    }
+
+    /// Whose a request is.
+    async fn plan(self: &Arc<Self>, head: &Head, segments: &[&str]) -> Result<Route, ClusterError> {
+        let own = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        match (head.method.as_str(), segments) {
+            ("GET", ["containers", "json"]) => self.containers(head).await,
+            ("GET", ["info"]) => self.info(head).await,
+            ("GET", ["images", "json"]) => self.images(head).await,
+            ("GET", ["networks"]) => self.networks(head).await,
+            ("GET", ["volumes"]) => self.volumes(head).await,
+            ("GET", ["system", "df"]) => self.disk_use(head).await,
+            ("POST", [kind, "prune"]) if *kind != "build" || lists::names_node(head) => self.prune(head),
+            ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
+            ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
+            ("POST", ["containers", reference, "stop"]) => self.stop(head, reference).await,
+            ("DELETE", ["containers", reference]) => self.remove(head, reference).await,
+            (_, ["containers", reference, ..]) => {
+                let (host, id) = self.find_container(reference).await?;
+                Ok(Route::Forward(host, head.with_segment(1, &id)))
+            }
+            ("POST", ["commit"]) => match head.parameter("container") {
+                Some(reference) => {
+                    let (host, id) = self.find_container(&reference).await?;
+                    Ok(Route::Forward(host, head.with_parameter("container", &id)))
+                }
+                None => own(),
+            },
+            ("GET", ["images", "get"]) => {
+                let image = head.parameter("names").unwrap_or_default();
+                Ok(Route::Forward(self.find_image(&image).await, head.target.clone()))
+            }
+            ("DELETE", ["images", image @ ..]) if !image.is_empty() => {
+                self.remove_image(head, &image.join("/")).await
+            }
+            ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "push" | "tag"])
+                if !image.is_empty() =>
+            {
+                let host = self.find_image(&image.join("/")).await;
+                Ok(Route::Forward(host, head.target.clone()))
+            }
+            (_, ["exec", id, ..]) => Ok(Route::Forward(self.find_exec(id).await?, head.target.clone())),
+            // Of twins, this host's own is removed: it may be the empty one.
+            ("DELETE", ["volumes", name]) if self.has_volume(name).await? => own(),
+            (_, ["volumes", name, ..]) => {
+                Ok(Route::Forward(self.find_volume(name).await?, head.target.clone()))
+            }
+            (_, ["networks", name, ..]) if *name != "create" => {
+                Ok(Route::Forward(self.find_network(name).await, head.target.clone()))
+            }
+            _ => own(),
+        }
+    }
+
+    fn hosts(&self) -> Vec<Arc<HostDocument>> {
+        let mut hosts = self.store.view.borrow().hosts.clone();
+        // The view may not have synced yet.
+        if !hosts.contains_key(&self.identity.id) {
+            hosts.insert(self.identity.id.clone(), Arc::new(self.identity.document()));
+        }
+        hosts.values().cloned().collect()
+    }
+
+    /// Asks all engines at once, for a list. A host that is silent costs a second.
+    async fn ask_all(self: &Arc<Self>, target: &str) -> Responses {
+        self.ask_some(target, |_| true, CONNECT_TIMEOUT + Duration::from_millis(50))
+            .await
+    }
+
+    /// Asks the other hosts for something that one of them may have: those with a lease, and the rest only if none of these has it.
+    async fn ask_others(self: &Arc<Self>, target: &str) -> Responses {
+        let view = self.store.snapshot();
+        let is_there = |host: &str| host != self.identity.id && !view.is_lost(host);
+        let responses = self.ask_some(target, is_there, RESPONSE_TIMEOUT).await;
+        if responses.iter().any(|(_, response)| {
+            response
+                .as_ref()
+                .is_ok_and(|response| response.status.is_success())
+        }) {
+            return responses;
+        }
+        self.ask_some(
+            target,
+            |host| host != self.identity.id && view.is_lost(host),
+            CONNECT_TIMEOUT,
+        )
+        .await
+    }
+
+    async fn ask_some(
+        self: &Arc<Self>,
+        target: &str,
+        is_asked: impl Fn(&str) -> bool,
+        limit: Duration,
+    ) -> Responses {
+        let mut asking = JoinSet::new();
+        for host in self.hosts().into_iter().filter(|host| is_asked(&host.id)) {
+            let (router, target) = (Arc::clone(self), target.to_owned());
+            asking.spawn(async move {
+                let response = router.engines.get(&host.id, &target, limit);
+                let limit = if host.id == router.identity.id {
+                    LOCAL_TIMEOUT
+                } else {
+                    limit
+                };
+                let response = tokio::time::timeout(limit, response).await;
+                let response =
+                    response.unwrap_or_else(|_| Err(ClusterError::unavailable("no answer in time")));
+                (host, response)
+            });
+        }
+        let mut responses = asking.join_all().await;
+        // This host first, and the others always in the same order.
+        responses.sort_by_key(|(host, _)| (host.id != self.identity.id, host.name.clone()));
+        responses
+    }
+}
+
+/// Answers here, as Docker's API does.
+async fn respond(client: &mut UnixStream, status: StatusCode, document: &impl Serialize) -> io::Result<()> {
+    let body = if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
+        Vec::new()
+    } else {
+        serde_json::to_vec(document)?
+    };
+    let head = format!(
+        "HTTP/1.1 {status}\r\nApi-Version: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nOstype: linux\r\n\
+         Connection: close\r\n\r\n",
+        head::API_VERSION,
+        body.len()
+    );
+    client.write_all(head.as_bytes()).await?;
+    client.write_all(&body).await?;
+    client.shutdown().await
+}
+
+async fn respond_with_error(client: &mut UnixStream, error: &ClusterError) -> io::Result<()> {
+    respond(client, error.status(), &json!({ "message": error.to_string() })).await
+}

@@ -1,0 +1,213 @@
+//! `stop`, `rm` and `update` of placed containers. They succeed only once the store has recorded them, so that no move undoes them
+//! and the client's next container finds the name, the ports and the memory free.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::{Container, RunState, retire};
+use http::{Method, StatusCode};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::head::Head;
+use super::{RESPONSE_TIMEOUT, Route, Router};
+use crate::agent::status::is_reported;
+use crate::error::ClusterError;
+use crate::state::commit::CommitOutcome;
+use crate::transport::http::BufferedResponse;
+
+/// Longest wait for the engine: the client says how long a container may take to stop.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(86_400);
+/// Longest wait until the store has recorded a command; an election fits in.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long the container's host has to report a change, before this host records or repeats it.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause after a write that met a concurrent change.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+fn respond(response: &BufferedResponse) -> Route {
+    Route::Respond(response.status, response.document().unwrap_or_default())
+}
+
+impl Router {
+    fn placed(&self, id: &str) -> Option<Container> {
+        self.store.view.borrow().containers.get(id).cloned()
+    }
+
+    /// Whether the cluster may move a container, as far as this host can know.
+    fn is_placed(&self, id: &str) -> bool {
+        self.placed(id).is_some() || self.agent.records.get(id).is_some()
+    }
+
+    /// The error for a command that `host` has carried out, and that the store has not recorded.
+    fn unrecorded(&self, host: &str, done: &str) -> ClusterError {
+        let view = self.store.view.borrow();
+        let host = view.hosts.get(host).map_or("this host", |host| &host.name);
+        ClusterError::unavailable(format!(
+            "the container was {done} on {host}, but the cluster's store has not recorded that, so a move to another host may \
+             undo it. Repeat the command when berth hosts shows the hosts as ready. A host's own socket works without the store"
+        ))
+    }
+
+    /// Waits until the store has the container settled on `host` and `is_done`.
+    pub(super) async fn until_recorded(
+        &self,
+        (host, id): (&str, &str),
+        done: &str,
+        is_done: impl Fn(&Container) -> bool,
+    ) -> Result<(), ClusterError> {
+        let recorded = self
+            .store
+            .until(RECORD_TIMEOUT, |view| match view.containers.get(id) {
+                None => (view.is_known).then_some(true),
+                Some(one) if one.host() != Some(host) => Some(false),
+                Some(one) => (one.is_settled() && is_done(one)).then_some(true),
+            });
+        match recorded.await {
+            Some(true) => Ok(()),
+            Some(false) => Err(ClusterError::unavailable(format!(
+                "the container is moving to another host, and was {done} only on its old one: repeat the command"
+            ))),
+            None => Err(self.unrecorded(host, done)),
+        }
+    }
+
+    pub(super) async fn stop(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
+        let (mut host, id) = self.find_container(reference).await?;
+        let target = head.with_segment(1, &id);
+        if !self.is_placed(&id) {
+            return Ok(Route::Forward(host, target));
+        }
+        let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
+        // A move may start the container after the engine has found it stopped. Then it is stopped again, on its new host.
+        loop {
+            let response = self
+                .engines
+                .send(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
+                .await?;
+            let has_left = response.status == StatusCode::NOT_FOUND
+                && (deadline.is_some() || self.placed(&id).is_some());
+            if response.status.is_success() {
+                status = response.status;
+            } else if response.status != StatusCode::NOT_MODIFIED && !has_left {
+                return Ok(respond(&response));
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
+            let is_stopped = |one: &Container| one.run_state() != RunState::Running;
+            let attempt = timeout(
+                REPORT_TIMEOUT,
+                self.until_recorded((&host, &id), "stopped", is_stopped),
+            );
+            match attempt
+                .await
+                .unwrap_or_else(|_| Err(self.unrecorded(&host, "stopped")))
+            {
+                Ok(()) => return Ok(Route::Respond(status, Value::Null)),
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => sleep(5 * RETRY_INTERVAL).await,
+            }
+            let moved = self.placed(&id).filter(Container::is_settled);
+            host = moved
+                .as_ref()
+                .and_then(Container::host)
+                .map_or(host, str::to_owned);
+        }
+    }
+
+    pub(super) async fn update(
+        self: &Arc<Self>,
+        head: &Head,
+        reference: &str,
+        body: &[u8],
+    ) -> Result<Route, ClusterError> {
+        let (host, id) = self.find_container(reference).await?;
+        let target = head.with_segment(1, &id);
+        // The engine has the error message for a body that is no object.
+        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&id), serde_json::from_slice(body)) else {
+            return Ok(Route::Forward(host, target));
+        };
+        let response = self
+            .engines
+            .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
+            .await?;
+        if response.status.is_success() {
+            let updated = self.engines.on(&host).container(&id).await.ok().flatten();
+            let updated = updated.ok_or_else(|| self.unrecorded(&host, "updated"))?;
+            let is_updated =
+                |one: &Container| one.observed().is_some_and(|facts| is_reported(&updated, facts));
+            self.until_recorded((&host, &id), "updated", is_updated).await?;
+        }
+        Ok(respond(&response))
+    }
+
+    /// A container that moves, or whose host is silent, is removed in the store; its host removes it when it sees that.
+    pub(super) async fn remove(
+        self: &Arc<Self>,
+        head: &Head,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
+        let (host, id) = self.find_container(reference).await?;
+        let target = head.with_segment(1, &id);
+        // With `link` the request removes a link, and no container.
+        if !self.is_placed(&id) || head.flag("link") {
+            return Ok(Route::Forward(host, target));
+        }
+        let view = self.store.snapshot();
+        let is_silent = host != self.identity.id && !view.is_ready(&host);
+        let is_moving = self.placed(&id).is_some_and(|one| !one.is_settled());
+        if (is_silent || is_moving) && !head.flag("force") {
+            let host = view.host_name(&host);
+            return Err(ClusterError::unavailable(if is_silent {
+                format!(
+                    "{host} does not answer, and the container may still run there: remove it by force (rm -f), and {host} stops \
+                     it when it is back"
+                )
+            } else {
+                "the container is moving to another host: remove it by force (rm -f)".to_owned()
+            }));
+        }
+        if is_silent || is_moving {
+            if !self.retire(&id).await {
+                return Err(ClusterError::unavailable(
+                    "the cluster's store does not answer, so the container may or may not be removed: repeat the command",
+                ));
+            }
+            if !is_silent {
+                // This only spares the wait for the container's stop timeout.
+                drop(
+                    self.engines
+                        .send(&host, (Method::DELETE, &target), &Value::Null, RESPONSE_TIMEOUT)
+                        .await,
+                );
+            }
+            return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
+        }
+        let response = self
+            .engines
+            .send(&host, (Method::DELETE, &target), &Value::Null, ENGINE_TIMEOUT)
+            .await?;
+        // An earlier attempt may have removed it without being recorded.
+        if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
+            let is_gone =
+                |view: &crate::state::view::View| (!view.containers.contains_key(&id)).then_some(());
+            self.store.until(REPORT_TIMEOUT, is_gone).await;
+            if !self.retire(&id).await {
+                return Err(self.unrecorded(&host, "removed"));
+            }
+        }
+        Ok(respond(&response))
+    }
+
+    /// Removes a container from the store, wherever it is by now; false if that is not confirmed in time.
+    async fn retire(&self, id: &str) -> bool {
+        let deadline = Instant::now() + RECORD_TIMEOUT;
+        let retiring = async {
+            while let Some(container) = self.placed(id) {
+                if self.store.write(&retire(id, &container)).await != CommitOutcome::Applied {
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+        };
+        timeout_at(deadline, retiring).await.is_ok() && self.store.require_synced().is_ok()
+    }
+}

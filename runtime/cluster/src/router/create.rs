@@ -1,0 +1,187 @@
+//! New containers at the cluster's socket: the request goes to the store, the scheduler finds a host, and the client has its answer
+//! when that host has made the container.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::{Request, Tie, submit, withdraw};
+use berth_wire::docker::CreateRequest;
+use http::StatusCode;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::head::Head;
+use super::request::understand;
+use super::{Route, Router};
+use crate::agent::steps::remove_if_unused;
+use crate::error::ClusterError;
+use crate::identity::random_id;
+use crate::state::commit::{CommitOutcome, is_conflict};
+use crate::state::view::View;
+
+/// The longest request: the store takes 1.5 MB, of which quoting it needs a part.
+const MAX_REQUEST_BYTES: usize = 700 << 10;
+/// Longest wait for the store.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a failed write.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest wait until a host has begun with the container: the scheduler may have died, and then the host that it chose.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait until the host has made it: it may have to fetch a large image.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+impl Router {
+    pub(super) async fn create(self: &Arc<Self>, head: &Head, body: &[u8]) -> Result<Route, ClusterError> {
+        // This host's engine refuses it in the words that clients look for: they pull an image that is missing.
+        let local_error = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        let Ok(body @ Value::Object(_)) = serde_json::from_slice::<Value>(body) else {
+            return local_error();
+        };
+        let Ok(read) = serde_json::from_value::<CreateRequest>(body.clone()) else {
+            return local_error();
+        };
+        if read.config.image.is_empty() {
+            return local_error();
+        }
+        let name = head.parameter("name").unwrap_or_default();
+        let mut request = understand(body, &read, name.strip_prefix('/').unwrap_or(&name))?;
+        let Some((image, source)) = self.pin_image(&read.config.image).await? else {
+            return local_error();
+        };
+        self.check_name(&request.name, None).await?;
+        let mut warnings = self.pin(&mut request, &read).await?;
+        request.asked.clone_from(&self.identity.id);
+        request.image = image;
+        request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
+        let id = random_id()? + &random_id()?;
+        self.submit(&id, &request).await?;
+        let (host, more) = self.until_created(&id).await?;
+        warnings.extend(more);
+        if host != self.identity.id {
+            self.remove_placeholders(&request).await;
+        }
+        Ok(Route::Respond(
+            StatusCode::CREATED,
+            json!({ "Id": id, "Warnings": warnings }),
+        ))
+    }
+
+    async fn submit(&self, id: &str, request: &Request) -> Result<(), ClusterError> {
+        let size = serde_json::to_vec(request).map_or(0, |text| text.len());
+        if size > MAX_REQUEST_BYTES {
+            let message = format!(
+                "the request has {size} bytes; the cluster's socket takes {MAX_REQUEST_BYTES}, a host's own more"
+            );
+            return Err(ClusterError::bad_request(message));
+        }
+        let (transaction, deadline) = (submit(id, request), Instant::now() + WRITE_TIMEOUT);
+        let mut why = "no answer in time".to_owned();
+        // The first attempt may have gone to a leader that has died. The id makes it safe to repeat.
+        while let Ok(written) = timeout_at(deadline, self.store.writer.transaction(&transaction)).await {
+            match written {
+                Ok(_) => return Ok(()),
+                Err(error) if is_conflict(&error) => return Ok(()),
+                Err(error) => why = error.chain(),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        // The store may still take it, when nobody waits for the container any more.
+        let (store, id) = (Arc::clone(&self.store), id.to_owned());
+        tokio::spawn(async move {
+            if store
+                .until(CREATE_TIMEOUT, |view| {
+                    view.containers.contains_key(&id).then_some(())
+                })
+                .await
+                .is_some()
+            {
+                store.write(&withdraw(&id)).await;
+            }
+        });
+        Err(self.no_majority(&why).await)
+    }
+
+    /// The store does not answer: which of its members do not?
+    async fn no_majority(&self, why: &str) -> ClusterError {
+        let mut calling = tokio::task::JoinSet::new();
+        for member in self.hosts().into_iter().filter(|host| host.is_member) {
+            let engines = Arc::clone(&self.engines);
+            calling.spawn(async move {
+                engines
+                    .connect(&member.id)
+                    .await
+                    .is_err()
+                    .then(|| member.name.clone())
+            });
+        }
+        let mut missing: Vec<String> = calling.join_all().await.into_iter().flatten().collect();
+        missing.sort();
+        let why = if missing.is_empty() {
+            why.to_owned()
+        } else {
+            format!("it needs {} back", missing.join(" or "))
+        };
+        ClusterError::unavailable(format!(
+            "the cluster's store places no container now: {why}. Containers run on, and the host's own socket works without it"
+        ))
+    }
+
+    /// The host that has made a container, and its warnings.
+    async fn until_created(&self, id: &str) -> Result<(String, Vec<String>), ClusterError> {
+        let mut was_seen = false;
+        let mut outcome = |view: &View| {
+            if let Some(rejection) = view.rejections.get(id) {
+                let status =
+                    StatusCode::from_u16(rejection.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                return Some(Err(ClusterError::Upstream(status, rejection.message.clone())));
+            }
+            let Some(container) = view.containers.get(id) else {
+                return was_seen.then(|| {
+                    Err(ClusterError::unavailable(
+                        "the container was removed while it was being made",
+                    ))
+                });
+            };
+            was_seen = true;
+            Some(Ok((
+                container.host()?.to_owned(),
+                container.observed()?.warnings.clone(),
+            )))
+        };
+        if let Some(outcome) = self.store.until(PLACEMENT_TIMEOUT, &mut outcome).await {
+            return outcome;
+        }
+        let plan = self
+            .store
+            .view
+            .borrow()
+            .containers
+            .get(id)
+            .and_then(|one| one.plan.clone());
+        // It is refused if a host is at work.
+        let withdrawn = self.store.write_for_client(&withdraw(id)).await;
+        if withdrawn == CommitOutcome::Rejected
+            && let Some(outcome) = self.store.until(CREATE_TIMEOUT, outcome).await
+        {
+            return outcome;
+        }
+        let waits = plan
+            .map(|plan| format!(": it {}", plan.waits))
+            .filter(|waits| waits != ": it ");
+        Err(ClusterError::unavailable(format!(
+            "no host has made the container in time{}",
+            waits.unwrap_or_default()
+        )))
+    }
+
+    /// Networks and volumes that were only names here have gone to the container's host.
+    async fn remove_placeholders(&self, request: &Request) {
+        for pin in request.pins.iter().filter(|pin| pin.is_soft) {
+            match &pin.tie {
+                Tie::Network(id) => remove_if_unused(&self.agent, id).await,
+                Tie::Volume(name) => self.remove_placeholder(name).await,
+                Tie::Container(_) | Tie::Host => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! The events of all hosts as one stream.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use berth_wire::cluster::HostDocument;
+use bytes::Bytes;
+use http::{Request, header};
+use http_body_util::{BodyExt as _, Empty};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::head::{API_VERSION, Head};
+use super::{Router, respond_with_error};
+use crate::error::ClusterError;
+
+/// Events on their way to a client that reads slowly; then the hosts wait.
+const WAITING: usize = 64;
+/// Pause before the stream of a host is opened again.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest event.
+const MAX_EVENT_BYTES: usize = 1 << 20;
+
+impl Router {
+    /// Ends when all hosts have said everything, which they do if the client named an end.
+    pub(super) async fn events(self: &Arc<Self>, head: &Head, mut client: UnixStream) -> io::Result<()> {
+        let (sender, mut events) = mpsc::channel(WAITING);
+        // Dropping it ends the streams.
+        let mut streams = JoinSet::new();
+        // What the engine of this host refuses, it says itself.
+        let begin = head.parameter("since").unwrap_or_else(|| "1".to_owned());
+        let check = head.with_parameter("until", &begin);
+        match self
+            .engines
+            .get(&self.identity.id, &check, super::RESPONSE_TIMEOUT)
+            .await
+        {
+            Ok(response) if response.status.is_client_error() => {
+                return super::respond(
+                    &mut client,
+                    response.status,
+                    &response.document::<Value>().unwrap_or_default(),
+                )
+                .await;
+            }
+            Ok(_) => {}
+            Err(error) => return respond_with_error(&mut client, &error).await,
+        }
+        streams.spawn(Arc::clone(self).follow_hosts(head.clone(), sender));
+        let begin = format!(
+            "HTTP/1.1 200 OK\r\nApi-Version: {API_VERSION}\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\
+             Connection: close\r\n\r\n"
+        );
+        client.write_all(begin.as_bytes()).await?;
+        let disconnected = super::forward::disconnected(&client)?;
+        let sending = async {
+            while let Some(event) = events.recv().await {
+                let event: String = event;
+                let chunk = format!("{:x}\r\n{event}\r\n", event.len());
+                client.write_all(chunk.as_bytes()).await?;
+            }
+            client.write_all(b"0\r\n\r\n").await?;
+            client.shutdown().await
+        };
+        tokio::select! {
+            sent = sending => sent,
+            () = disconnected => Ok(()),
+        }
+    }
+
+    /// Follows every host, and those that join later unless the client named an end.
+    async fn follow_hosts(self: Arc<Self>, head: Head, events: mpsc::Sender<String>) {
+        let (mut views, mut streams) = (self.store.view.clone(), JoinSet::new());
+        let mut followed = BTreeSet::new();
+        let start = Since::now();
+        loop {
+            let is_first = followed.is_empty();
+            for host in self
+                .hosts()
+                .into_iter()
+                .filter(|host| followed.insert(host.id.clone()))
+            {
+                // A host that is noticed late has had events meanwhile.
+                let target = if is_first {
+                    head.target.clone()
+                } else {
+                    start.target(&head)
+                };
+                let router = Arc::clone(&self);
+                streams.spawn(router.follow_host(host, head.clone(), (target, start), events.clone()));
+            }
+            if has_end(&head) || views.changed().await.is_err() {
+                break;
+            }
+        }
+        drop(events);
+        streams.join_all().await;
+    }
+
+    /// Follows one host through its restarts, until it leaves the cluster.
+    async fn follow_host(
+        self: Arc<Self>,
+        host: Arc<HostDocument>,
+        head: Head,
+        (mut target, mut since): (String, Since),
+        events: mpsc::Sender<String>,
+    ) {
+        loop {
+            let lease = self.store.view.borrow().leases.get(&host.id).cloned();
+            // The connection to a host that has lost power stays silent. Its next process has another lease.
+            let restarted = self.store.until(Duration::MAX, |view| {
+                view.leases
+                    .get(&host.id)
+                    .filter(|now| Some(*now) != lease.as_ref())
+                    .map(drop)
+            });
+            tokio::select! {
+                result = self.listen(&host, &target, &events, &mut since) => if let Err(error) = result {
+                    tracing::debug!(host = host.name, reason = %error, "the events of a host are missing");
+                },
+                _ = restarted, if !has_end(&head) => {}
+            }
+            if has_end(&head) || !self.hosts().iter().any(|known| known.id == host.id) {
+                return;
+            }
+            target = since.target(&head);
+            sleep(RECONNECT_INTERVAL).await;
+        }
+    }
+
+    async fn listen(
+        &self,
+        host: &HostDocument,
+        target: &str,
+        events: &mpsc::Sender<String>,
+        since: &mut Since,
+    ) -> Result<(), ClusterError> {
+        let failed = |error: hyper::Error| ClusterError::internal("hearing of events", &error);
+        let engine = self.engines.connect(&host.id).await?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(engine)).await.map_err(failed)?;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async move { drop(connection.await) });
+        let request = Request::builder().uri(target).header(header::HOST, "berth");
+        let request = request.body(Empty::<Bytes>::new());
+        let request = request.map_err(|error| ClusterError::internal("asking for events", &error))?;
+        let mut body = sender.send_request(request).await.map_err(failed)?.into_body();
+        let mut buffer = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame.map_err(failed)?.into_data() else {
+                continue;
+            };
+            buffer.extend_from_slice(&data);
+            while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = buffer.drain(..=end).collect();
+                let Some((event, time)) = named(&line, &host.name) else {
+                    continue;
+                };
+                if events.send(event).await.is_err() {
+                    return Ok(());
+                }
+                *since = Since(u128::from(time) + 1);
+            }
+            if buffer.len() > MAX_EVENT_BYTES {
+                return Err(ClusterError::unavailable("an event has no end"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_end(head: &Head) -> bool {
+    head.parameter("until").is_some_and(|until| !until.is_empty())
+}
+
+/// Where a host's stream resumes, in nanoseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+struct Since(u128);
+
+impl Since {
+    fn now() -> Self {
+        Self(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos())
+    }
+
+    fn target(self, head: &Head) -> String {
+        let (seconds, nanos) = (self.0 / 1_000_000_000, self.0 % 1_000_000_000);
+        head.with_parameter("since", &format!("{seconds}.{nanos:09}"))
+    }
+}
+
+/// An event with the name of its host, as classic Swarm had it, and its time in nanoseconds.
+fn named(line: &[u8], host: &str) -> Option<(String, u64)> {
+    let mut event: Value = serde_json::from_slice(line).ok()?;
+    if let Some(attributes) = event["Actor"]["Attributes"].as_object_mut() {
+        attributes.insert("node.name".to_owned(), json!(host));
+    }
+    Some((format!("{event}\n"), event["timeNano"].as_u64().unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_names_its_host() {
+        let line = br#"{"Action":"start","Actor":{"Attributes":{"name":"web"}}}"#;
+        let (event, _) = named(line, "b").expect("an event");
+        assert_eq!(
+            event,
+            "{\"Action\":\"start\",\"Actor\":{\"Attributes\":{\"name\":\"web\",\"node.name\":\"b\"}}}\n"
+        );
+        assert_eq!(named(b"\r\n", "b"), None);
+    }
+}

@@ -1,0 +1,218 @@
+//! Which host has what a request names.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use berth_wire::docker::ContainerSummary;
+use serde_json::Value;
+
+use super::{RESPONSE_TIMEOUT, Router};
+use crate::error::ClusterError;
+use crate::state::view::View;
+use crate::transport::http::encode;
+
+/// Processes whose host is remembered; beyond it all are forgotten, and looked for anew.
+const MAX_EXECS: usize = 10_000;
+/// As many digits of an id are no accident of a name.
+const PREFIX: usize = 12;
+/// Longest wait for a container that is on its way to another host.
+const ARRIVAL: Duration = Duration::from_secs(5);
+
+/// Whether a container is the one that is meant, and how surely: by its name, by its whole id, or by the beginning of that.
+fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, reference: &str) -> bool {
+    let reference = reference.trim_start_matches('/');
+    let mut names = names.into_iter().map(|name| name.trim_start_matches('/'));
+    let of_host = reference
+        .strip_suffix(host)
+        .and_then(|name| name.strip_suffix('.'));
+    !reference.is_empty() && names.any(|name| name == reference || Some(name) == of_host)
+        || reference.len() >= PREFIX && id.starts_with(reference)
+}
+
+impl Router {
+    /// The host of a container, and its id. One of this host comes first, unless the cluster has replaced it; then the cluster's
+    /// containers, then what the hosts have told of their own, and at last the hosts are asked.
+    pub(super) async fn find_container(
+        self: &Arc<Self>,
+        reference: &str,
+    ) -> Result<(String, String), ClusterError> {
+        let target = format!("/containers/{}/json", encode(reference));
+        let id_of = |response: &crate::transport::http::BufferedResponse| {
+            let document = response
+                .document::<Value>()
+                .ok()
+                .filter(|_| response.status.is_success())?;
+            document["Id"].as_str().map(str::to_owned)
+        };
+        let own = self
+            .engines
+            .get(&self.identity.id, &target, RESPONSE_TIMEOUT)
+            .await?;
+        let here = id_of(&own);
+        if here.is_none() {
+            self.store.until_synced().await;
+        }
+        let view = self.store.snapshot();
+        if let Some(id) = here
+            .as_ref()
+            .filter(|id| !self.agent.records.is_superseded(&view, id))
+        {
+            return Ok((self.identity.id.clone(), id.clone()));
+        }
+        let mut placed = view.containers.iter().filter(|(_, one)| one.observed().is_some());
+        let placed = placed.find(|(id, one)| {
+            let host = one.host().map_or("", |host| view.host_name(host));
+            here.as_ref() == Some(id) || fits(id, [one.name()], host, reference)
+        });
+        if let Some((id, _)) = placed
+            && let Some(host) = self.host_of(id).await
+        {
+            return Ok((host, id.clone()));
+        }
+        if let Some(found) = self.reported(reference, |_| true) {
+            return Ok(found);
+        }
+        for (host, response) in self.ask_others(&target).await {
+            if let Some(id) = response
+                .ok()
+                .as_ref()
+                .and_then(id_of)
+                .filter(|id| view.eviction(&host.id, id).is_none())
+            {
+                return Ok((host.id.clone(), id));
+            }
+        }
+        // Without the list of hosts, none of the others was asked.
+        self.store.require_synced()?;
+        // In the engine's own words, which clients look for.
+        Err(own
+            .success()
+            .err()
+            .unwrap_or_else(|| ClusterError::NotFound(format!("No such container: {reference}"))))
+    }
+
+    /// The host that has one of the cluster's containers, after a short wait for one that moves.
+    async fn host_of(&self, id: &str) -> Option<String> {
+        let holder = |view: &View| Some(view.containers.get(id)?.report.as_ref()?.placement.host.clone());
+        let has_arrived = |view: &View| {
+            view.containers
+                .get(id)
+                .is_none_or(|one| one.is_settled() || one.host().is_some_and(|host| !view.is_ready(host)))
+        };
+        self.store
+            .until(ARRIVAL, |view| has_arrived(view).then_some(()))
+            .await;
+        holder(&self.store.view.borrow())
+    }
+
+    /// The host and the id of the container of another host's own socket that is meant: the oldest of several.
+    pub(super) fn reported(
+        &self,
+        reference: &str,
+        also: impl Fn(&ContainerSummary) -> bool,
+    ) -> Option<(String, String)> {
+        let view = self.store.view.borrow();
+        let others = view.hosts.values().filter(|host| host.id != self.identity.id);
+        let found = others
+            .filter_map(|host| Some((host, view.status.get(&host.id)?)))
+            .flat_map(|(host, status)| status.containers.iter().map(move |container| (host, container)))
+            .filter(|(host, one)| {
+                fits(
+                    &one.id,
+                    one.names.iter().map(String::as_str),
+                    &host.name,
+                    reference,
+                ) && also(one)
+            })
+            .filter(|(host, one)| {
+                !view.containers.contains_key(&one.id) && view.eviction(&host.id, &one.id).is_none()
+            });
+        let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;
+        Some((host.id.clone(), container.id.clone()))
+    }
+
+    /// The first other host that answers a question with success.
+    pub(super) async fn other_with(self: &Arc<Self>, target: &str) -> Option<String> {
+        let mut responses = self.ask_others(target).await.into_iter();
+        let found = responses.find(|(_, response)| {
+            response
+                .as_ref()
+                .is_ok_and(|response| response.status.is_success())
+        });
+        found.map(|(host, _)| host.id.clone())
+    }
+
+    /// The host of a process that was added to a container.
+    pub(super) async fn find_exec(self: &Arc<Self>, id: &str) -> Result<String, ClusterError> {
+        let known = self
+            .execs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(id)
+            .cloned();
+        if let Some(host) = known {
+            return Ok(host);
+        }
+        let target = format!("/exec/{}/json", encode(id));
+        let own = self
+            .engines
+            .get(&self.identity.id, &target, RESPONSE_TIMEOUT)
+            .await?;
+        let host = if own.status.is_success() {
+            Some(self.identity.id.clone())
+        } else {
+            self.other_with(&target).await
+        };
+        // This host says in its own words that there is none.
+        let Some(host) = host else {
+            return Ok(self.identity.id.clone());
+        };
+        let mut execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
+        if execs.len() >= MAX_EXECS {
+            execs.clear();
+        }
+        execs.insert(id.to_owned(), host.clone());
+        Ok(host)
+    }
+
+    /// The host that has a network of this name: this one, if it does.
+    pub(super) async fn find_network(self: &Arc<Self>, name: &str) -> String {
+        let target = format!("/networks/{}", encode(name));
+        let own = self
+            .engines
+            .get(&self.identity.id, &target, RESPONSE_TIMEOUT)
+            .await;
+        if own.is_ok_and(|own| own.status.is_success()) {
+            return self.identity.id.clone();
+        }
+        self.other_with(&target)
+            .await
+            .unwrap_or_else(|| self.identity.id.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_are_meant_by_name_host_or_id() {
+        for (reference, wanted) in [
+            ("web", true),
+            ("/web", true),
+            ("web.b", true),
+            ("web.c", false),
+            ("we", false),
+            ("0123456789ab", true),
+            ("0123456789abcdef", true),
+            ("0123", false),
+            ("", false),
+        ] {
+            assert_eq!(
+                fits("0123456789abcdef", ["/web"], "b", reference),
+                wanted,
+                "{reference}"
+            );
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Forwards a client's connection to an engine, byte by byte.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Interest, copy,
+    copy_bidirectional, copy_buf, split,
+};
+use tokio::net::UnixStream;
+use tokio::net::unix::WriteHalf;
+use tokio::time::{Instant, sleep};
+
+use crate::transport::tls::Duplex;
+
+/// How often a silent client is checked for having disconnected.
+const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a client may take to read the head of an upgrade response; then the stream follows anyway.
+const HEAD_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often that is checked.
+const HEAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A longer response head is forwarded like any other bytes.
+const MAX_HEAD_BYTES: u64 = 64 << 10;
+
+/// Sends the request's `head` to the engine, then everything that follows in both directions.
+pub(super) async fn forward(
+    mut client: UnixStream,
+    mut engine: Box<dyn Duplex>,
+    head: &[u8],
+    is_upgrade: bool,
+) -> io::Result<()> {
+    engine.write_all(head).await?;
+    if is_upgrade {
+        let ((mut from_client, to_client), (from_engine, mut to_engine)) = (client.split(), split(engine));
+        let upload = async {
+            copy(&mut from_client, &mut to_engine).await?;
+            to_engine.shutdown().await
+        };
+        return tokio::try_join!(upload, download(from_engine, to_client)).map(drop);
+    }
+    let disconnected = disconnected(&client)?;
+    tokio::select! {
+        copied = copy_bidirectional(&mut client, &mut engine) => copied.map(drop),
+        () = disconnected => Ok(()),
+    }
+}
+
+/// Forwards an upgrade response. The stream follows only when the client has read the head: docker-py reads ahead, and drops
+/// the output that arrives together with the head. The engine does the same, but its client is this relay.
+async fn download(engine: impl AsyncRead + Unpin, mut client: WriteHalf<'_>) -> io::Result<()> {
+    let mut engine = BufReader::new(engine);
+    let (mut limited, mut head) = ((&mut engine).take(MAX_HEAD_BYTES), Vec::new());
+    while !head.ends_with(b"\r\n\r\n") && limited.read_until(b'\n', &mut head).await? > 0 {}
+    client.write_all(&head).await?;
+    let deadline = Instant::now() + HEAD_READ_TIMEOUT;
+    while berth_exec::unread(client.as_ref()).is_ok_and(|bytes| bytes > 0) && Instant::now() < deadline {
+        sleep(HEAD_POLL_INTERVAL).await;
+    }
+    copy_buf(&mut engine, &mut client).await?;
+    client.shutdown().await
+}
+
+/// Resolves when a client has closed its connection in both directions. One that has closed its input may still read.
+pub(super) fn disconnected(client: &UnixStream) -> io::Result<impl Future<Output = ()> + use<>> {
+    let client = UnixStream::from_std(client.as_fd().try_clone_to_owned()?.into())?;
+    Ok(async move {
+        loop {
+            sleep(DISCONNECT_POLL_INTERVAL).await;
+            match client.ready(Interest::WRITABLE).await {
+                Ok(ready) if !ready.is_write_closed() => {}
+                Ok(_) | Err(_) => return,
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn output_that_arrives_with_the_head_is_delivered_after_it() -> io::Result<()> {
+        let ((mut client, near), (far, mut engine)) = (UnixStream::pair()?, UnixStream::pair()?);
+        let head = b"HTTP/1.1 101 UPGRADED\r\nUpgrade: tcp\r\n\r\n";
+        engine.write_all(&[&head[..], b"output"].concat()).await?;
+        engine.shutdown().await?;
+        tokio::spawn(forward(near, Box::new(far), b"request", true));
+        // A slow client: the relay has had the time to send everything.
+        client.readable().await?;
+        sleep(20 * HEAD_POLL_INTERVAL).await;
+        let mut buffer = [0; 512];
+        let count = client.read(&mut buffer).await?;
+        assert_eq!(&buffer[..count], head);
+        let mut rest = String::new();
+        client.read_to_string(&mut rest).await?;
+        assert_eq!(rest, "output");
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! Images belong to their hosts. A request about one goes to a host that has it, and a removal to all of them.
+
+use std::sync::Arc;
+
+use berth_wire::docker::ImageInspect;
+use http::Method;
+use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::head::Head;
+use super::{RESPONSE_TIMEOUT, Route, Router};
+use crate::error::ClusterError;
+use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::{BufferedResponse, image_path};
+
+impl Router {
+    /// Placement copies images, so that a client would not know on how many hosts it has to remove one.
+    pub(super) async fn remove_image(
+        self: &Arc<Self>,
+        head: &Head,
+        image: &str,
+    ) -> Result<Route, ClusterError> {
+        let view = self.store.snapshot();
+        let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
+        let (mut removed, mut first_error) = (None::<Vec<Value>>, None);
+        for (host, response) in self
+            .ask_some(&image_path(image, "json"), is_asked, RESPONSE_TIMEOUT)
+            .await
+        {
+            if response.and_then(BufferedResponse::success).is_err() {
+                continue;
+            }
+            let response = self
+                .engines
+                .send(
+                    &host.id,
+                    (Method::DELETE, &head.target),
+                    &Value::Null,
+                    LOCAL_TIMEOUT,
+                )
+                .await;
+            match response.and_then(BufferedResponse::success) {
+                Ok(response) => {
+                    let all = removed.get_or_insert_default();
+                    let mut items: Vec<Value> = response.document().unwrap_or_default();
+                    items.retain(|item| !all.contains(item));
+                    all.extend(items);
+                }
+                Err(error) => {
+                    let message = format!("{error} (on {})", host.name);
+                    first_error.get_or_insert(ClusterError::Upstream(error.status(), message));
+                }
+            }
+        }
+        match (first_error, removed) {
+            (Some(error), _) => Err(error),
+            (None, Some(removed)) => Route::json(&removed),
+            // This host's engine says that there is none.
+            (None, None) => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
+        }
+    }
+
+    /// The image that a name means, and a host that has it: of the images with that name on the hosts that answer, the one that
+    /// was tagged last.
+    pub(super) async fn current_image(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
+        let target = image_path(name, "json");
+        let read = |(host, image)| Some((host, serde_json::from_value::<ImageInspect>(image).ok()?));
+        let holders = self.holders(&target, |_| false).await?;
+        let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
+        if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.identity.id) {
+            // Other hosts are asked only if one has reported another image under one of its names.
+            let view = self.store.snapshot();
+            let namesakes = |host: &str| {
+                let status = view
+                    .status
+                    .get(host)
+                    .filter(|_| host != self.identity.id && !view.is_lost(host));
+                let reported = status.into_iter().flat_map(|status| &status.inventory.images);
+                reported.filter(|(_, names)| names.iter().any(|name| own.repo_tags.contains(name)))
+            };
+            let is_contested = view
+                .hosts
+                .keys()
+                .any(|host| namesakes(host).any(|(id, _)| *id != own.id));
+            let is_asked = |host: &str| is_contested && namesakes(host).next().is_some();
+            let responses = self.ask_some(&target, is_asked, RESPONSE_TIMEOUT).await;
+            images.extend(responses.into_iter().filter_map(|(host, response)| {
+                Some((
+                    host.id.clone(),
+                    response
+                        .and_then(BufferedResponse::success)
+                        .ok()?
+                        .document()
+                        .ok()?,
+                ))
+            }));
+        }
+        // A name may stand for one image for each architecture. That of the first host counts: this one, if it has the name.
+        let architecture = images.first().map(|(_, image)| image.architecture.clone());
+        images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
+        let tagged =
+            |image: &ImageInspect| OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok();
+        let latest = images
+            .iter()
+            .max_by_key(|(_, image)| tagged(image))
+            .map(|(_, image)| image.id.clone());
+        Ok(images
+            .into_iter()
+            .find(|(_, image)| Some(&image.id) == latest.as_ref()))
+    }
+
+    /// The host that has an image; this one if none has it.
+    pub(super) async fn find_image(self: &Arc<Self>, image: &str) -> String {
+        match self.current_image(image).await {
+            Ok(Some((host, _))) => host,
+            Ok(None) | Err(_) => self.identity.id.clone(),
+        }
+    }
+}

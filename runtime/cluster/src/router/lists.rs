@@ -1,0 +1,305 @@
+//! Requests that are everybody's: all hosts are asked, and what they say becomes one answer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_wire::cluster::HostDocument;
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::head::Head;
+use super::merge::{self, Rows};
+use super::{Responses, Route, Router};
+use crate::error::ClusterError;
+use crate::state::view::View;
+use crate::transport::http::BufferedResponse;
+
+/// Longest wait for what one host has to say of one container.
+const INSPECTION: Duration = Duration::from_secs(10);
+
+/// The filters of a list, in either of the two forms that clients use.
+fn filters(head: &Head) -> BTreeMap<String, Vec<String>> {
+    let text = head.parameter("filters").unwrap_or_default();
+    let read: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap_or_default();
+    let values = |value: Value| match value {
+        Value::Object(map) => map.into_iter().map(|(name, _)| name).collect(),
+        Value::Array(list) => list.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
+    };
+    read.into_iter()
+        .map(|(kind, value)| (kind, values(value)))
+        .collect()
+}
+
+/// Whether a request has the filter `node`.
+pub(super) fn names_node(head: &Head) -> bool {
+    filters(head).contains_key("node")
+}
+
+/// Rows for the placed containers that no engine has, because `host` has taken them over and not created them. They hold their names.
+fn uncreated(view: &View, host: &str) -> Vec<Value> {
+    let rows = view.containers.iter().filter_map(|(id, one)| {
+        let report = one.report.as_ref().filter(|report| !report.is_created && report.observed.is_some())?;
+        let request = one.request.as_ref().filter(|_| report.placement.host == host)?;
+        let waits = one.plan.as_ref().map_or("", |plan| &plan.waits);
+        let status = if waits.is_empty() { "Moving".to_owned() } else { format!("Moving ({waits})") };
+        Some(json!({
+            "Id": id, "Names": [format!("/{}", one.name())], "Image": request.image.name, "ImageID": request.image.id,
+            "Command": "", "Created": 0, "Ports": [], "Labels": request.create["Labels"], "State": "created", "Status": status,
+            "HostConfig": {}, "NetworkSettings": { "Networks": {} }, "Mounts": [],
+        }))
+    });
+    rows.collect()
+}
+
+/// The refusal of the host that was asked, if it refuses or does not answer: what it does not understand, no other one does.
+fn local_error(responses: &Responses) -> Option<Route> {
+    match responses.first() {
+        Some((_, Ok(response))) if response.status.is_success() => None,
+        Some((_, Ok(response))) => Some(Route::Respond(
+            response.status,
+            response.document().unwrap_or_default(),
+        )),
+        Some((_, Err(error))) => Some(Route::Respond(
+            StatusCode::SERVICE_UNAVAILABLE,
+            json!({ "message": error.to_string() }),
+        )),
+        None => None,
+    }
+}
+
+fn rows(response: &BufferedResponse) -> Vec<Value> {
+    response.document().unwrap_or_default()
+}
+
+/// The cluster has removed a host's copy of a container, or another host has taken over.
+fn is_replaced(view: &View, host: &str, id: &str) -> bool {
+    match view.containers.get(id) {
+        Some(container) => container
+            .report
+            .as_ref()
+            .is_some_and(|report| report.placement.host != host),
+        None => view.eviction(host, id).is_some(),
+    }
+}
+
+impl Router {
+    pub(super) async fn containers(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        let mut filters = filters(head);
+        // Classic Swarm had this filter, which engines do not know.
+        let nodes = filters.remove("node").unwrap_or_default();
+        let target = if nodes.is_empty() {
+            head.target.clone()
+        } else {
+            let others = json!(filters).to_string();
+            head.with_parameter("filters", if filters.is_empty() { "" } else { &others })
+        };
+        let mut responses = self.ask_all(&target).await;
+        if let Some(error) = local_error(&responses) {
+            return Ok(error);
+        }
+        responses.retain(|(host, _)| {
+            nodes.is_empty() || nodes.iter().any(|node| *node == host.name || *node == host.id)
+        });
+        let view = self.store.snapshot();
+        let lists = responses.iter().map(|(host, response)| {
+            let mut rows = match response {
+                Ok(response) => rows(response),
+                Err(_) => self.last_known(host, head.flag("all"), &filters),
+            };
+            rows.retain(|row| !is_replaced(&view, &host.id, row["Id"].as_str().unwrap_or_default()));
+            for row in uncreated(&view, &host.id) {
+                if merge::fits(&row, head.flag("all"), &filters)
+                    && rows.iter().all(|known| known["Id"] != row["Id"])
+                {
+                    rows.push(row);
+                }
+            }
+            Rows { host, rows }
+        });
+        let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
+        let limit = limit.filter(|limit: &usize| *limit > 0);
+        Route::json(&merge::containers(lists.collect(), limit))
+    }
+
+    /// The containers of a host that does not answer. Nobody knows whether they run.
+    fn last_known(
+        &self,
+        host: &HostDocument,
+        all: bool,
+        filters: &BTreeMap<String, Vec<String>>,
+    ) -> Vec<Value> {
+        let view = self.store.snapshot();
+        let status = view.status.get(&host.id);
+        let silence = self.engines.silence(host);
+        let containers = status.iter().flat_map(|status| &status.containers);
+        let rows = containers.filter_map(|container| serde_json::to_value(container).ok());
+        let mut rows: Vec<Value> = rows.filter(|row| merge::fits(row, all, filters)).collect();
+        for row in &mut rows {
+            let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
+            let plan = container
+                .and_then(|one| one.plan.as_ref())
+                .filter(|plan| !plan.waits.is_empty());
+            let waits = plan.map(|plan| format!("; {}", plan.waits)).unwrap_or_default();
+            row["Status"] = json!(format!("Unknown ({silence}{waits})"));
+            row["State"] = json!("unknown");
+        }
+        rows
+    }
+
+    /// What the engine says of a container, with its host as classic Swarm had it.
+    pub(super) async fn inspect(
+        self: &Arc<Self>,
+        head: &Head,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
+        let (id, container) = self.find_container(reference).await?;
+        let response = self
+            .engines
+            .get(&id, &head.with_segment(1, &container), INSPECTION)
+            .await?;
+        let mut document: Value = response.document().unwrap_or_default();
+        let view = self.store.snapshot();
+        if let Some(host) = view.hosts.get(&id).filter(|_| response.status.is_success()) {
+            if id != self.identity.id {
+                merge::lead_bindings(&mut document, &host.address);
+            }
+            document["Node"] = json!({
+                "ID": host.id, "IP": host.address, "Addr": crate::state::view::host_port(&host.address, host.port),
+                "Name": host.name, "Cpus": host.cpus, "Memory": host.memory, "Labels": view.labels(host),
+            });
+        }
+        Ok(Route::Respond(response.status, document))
+    }
+
+    /// Sums of all hosts.
+    pub(super) async fn info(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        let responses = self.ask_all(&head.target).await;
+        if let Some(error) = local_error(&responses) {
+            return Ok(error);
+        }
+        let read: Vec<(&HostDocument, Result<Value, String>)> = responses
+            .iter()
+            .map(|(host, response)| {
+                let info = response.as_ref().map_err(|_| self.engines.silence(host));
+                (
+                    &**host,
+                    info.map(|info| info.document::<Value>().unwrap_or_default()),
+                )
+            })
+            .collect();
+        let mut sum = read
+            .iter()
+            .find_map(|(_, info)| info.clone().ok())
+            .unwrap_or_default();
+        for field in [
+            "Containers",
+            "ContainersRunning",
+            "ContainersPaused",
+            "ContainersStopped",
+            "Images",
+            "NCPU",
+            "MemTotal",
+        ] {
+            let values = read
+                .iter()
+                .filter_map(|(_, info)| info.as_ref().ok()?[field].as_i64());
+            sum[field] = json!(values.sum::<i64>());
+        }
+        let hosts: Vec<_> = read
+            .iter()
+            .map(|(host, info)| (*host, info.as_ref().map_err(Clone::clone)))
+            .collect();
+        sum["SystemStatus"] = merge::status(&self.store.view.borrow(), &hosts);
+        Route::json(&sum)
+    }
+
+    async fn all_of(
+        self: &Arc<Self>,
+        head: &Head,
+        list: impl Fn(&BufferedResponse) -> Vec<Value>,
+    ) -> Result<Vec<Vec<Value>>, Route> {
+        let responses = self.ask_all(&head.target).await;
+        if let Some(error) = local_error(&responses) {
+            return Err(error);
+        }
+        let lists = responses
+            .iter()
+            .filter_map(|(_, response)| response.as_ref().ok().map(&list));
+        Ok(lists.collect())
+    }
+
+    pub(super) async fn images(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        match self.all_of(head, rows).await {
+            Ok(images) => Route::json(&merge::images(images)),
+            Err(error) => Ok(error),
+        }
+    }
+
+    /// Each host has the same three networks of its own: those of the host that was asked stand for all.
+    pub(super) async fn networks(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        match self.all_of(head, rows).await {
+            Ok(networks) => {
+                let mut networks = merge::once(networks, "Id");
+                let mut seen = Vec::new();
+                networks.retain(|network| {
+                    let name = network["Name"].as_str().unwrap_or_default().to_owned();
+                    let is_usual = matches!(name.as_str(), "bridge" | "host" | "none");
+                    let is_first = !seen.contains(&name);
+                    seen.push(name);
+                    is_first || !is_usual
+                });
+                Route::json(&networks)
+            }
+            Err(error) => Ok(error),
+        }
+    }
+
+    pub(super) async fn volumes(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        let list = |response: &BufferedResponse| {
+            let mut document: Value = response.document().unwrap_or_default();
+            document["Volumes"].take().as_array().cloned().unwrap_or_default()
+        };
+        match self.all_of(head, list).await {
+            Ok(volumes) => {
+                Route::json(&json!({ "Volumes": merge::once(volumes, "Mountpoint"), "Warnings": null }))
+            }
+            Err(error) => Ok(error),
+        }
+    }
+
+    /// What the images, containers and volumes of all hosts take: each host has its own copy.
+    pub(super) async fn disk_use(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        let responses = self.ask_all(&head.target).await;
+        if let Some(error) = local_error(&responses) {
+            return Ok(error);
+        }
+        let documents = responses
+            .iter()
+            .filter_map(|(_, response)| response.as_ref().ok());
+        let documents = documents.filter_map(|response| response.document().ok());
+        Route::json(&merge::sum(documents.collect()))
+    }
+
+    /// What is not used on one host may be the last copy of something: nobody removes it on all of them by accident.
+    pub(super) fn prune(&self, head: &Head) -> Result<Route, ClusterError> {
+        let mut filters = filters(head);
+        let nodes = filters.remove("node").unwrap_or_default();
+        let hosts = self.hosts();
+        let mut found = hosts
+            .iter()
+            .filter(|host| nodes.iter().any(|node| *node == host.name || *node == host.id));
+        let (Some(host), None) = (found.next(), found.next()) else {
+            return Err(ClusterError::bad_request(
+                "a prune is for one host: name it with --filter node=NAME, or use that host's own socket",
+            ));
+        };
+        let others = json!(filters).to_string();
+        let others = if filters.is_empty() { "" } else { &others };
+        Ok(Route::Forward(
+            host.id.clone(),
+            head.with_parameter("filters", others),
+        ))
+    }
+}

@@ -1,0 +1,379 @@
+//! Lists of several hosts become one. Pure.
+
+use std::collections::{BTreeMap, HashSet};
+
+use berth_wire::cluster::HostDocument;
+use serde_json::{Value, json};
+
+use crate::state::view::View;
+
+/// What a host has answered, or was last known to have.
+pub(super) struct Rows<'a> {
+    pub(super) host: &'a HostDocument,
+    pub(super) rows: Vec<Value>,
+}
+
+/// Containers of all hosts, the newest first. The first list is that of the host that was asked: its containers keep their names; of
+/// others that have the same name the oldest does, and the next ones have that of their host behind theirs.
+pub(super) fn containers(mut lists: Vec<Rows<'_>>, limit: Option<usize>) -> Vec<Value> {
+    let mut names: HashSet<String> = HashSet::new();
+    if let Some(own) = lists.first() {
+        names.extend(own.rows.iter().flat_map(names_of).map(str::to_owned));
+    }
+    let mut others: Vec<(i64, &str, &mut Value)> = lists
+        .iter_mut()
+        .skip(1)
+        .flat_map(|list| {
+            let host = list.host.name.as_str();
+            list.rows
+                .iter_mut()
+                .map(move |row| (row["Created"].as_i64().unwrap_or(0), host, row))
+        })
+        .collect();
+    others.sort_by_key(|(created, host, _)| (*created, *host));
+    for (_, host, row) in others {
+        let Some(own) = row.get_mut("Names").and_then(Value::as_array_mut) else {
+            continue;
+        };
+        for name in own {
+            let text = name.as_str().unwrap_or_default().to_owned();
+            if !names.insert(text.clone()) {
+                *name = json!(format!("{text}.{host}"));
+            }
+        }
+    }
+    let mut all: Vec<Value> = Vec::new();
+    for Rows { host, rows } in lists {
+        all.extend(rows.into_iter().map(|mut row| {
+            lead_ports(&mut row, &host.address);
+            name_host(&mut row, &host.name);
+            row
+        }));
+    }
+    all.sort_by_key(|row| std::cmp::Reverse(row["Created"].as_i64().unwrap_or(0)));
+    all.truncate(limit.unwrap_or(usize::MAX));
+    all
+}
+
+fn names_of(row: &Value) -> impl Iterator<Item = &str> {
+    row["Names"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+}
+
+/// Says where a container is: for people in its status, before what that has in brackets at its end; for programs by a label.
+fn name_host(row: &mut Value, host: &str) {
+    row["Labels"]["berth.host"] = json!(host);
+    let status = row["Status"].as_str().unwrap_or_default();
+    if row["State"] != "unknown" {
+        let at = status
+            .rfind(" (")
+            .filter(|_| status.ends_with(')'))
+            .unwrap_or(status.len());
+        row["Status"] = json!(format!("{} on {host}{}", &status[..at], &status[at..]));
+    }
+}
+
+/// A port of every address of a host is reached at the address of that host from elsewhere.
+fn lead_ports(row: &mut Value, address: &str) {
+    replace_wildcards(row.get_mut("Ports"), "IP", address);
+}
+
+/// The same for the document of `inspect`, which `docker port` reads.
+pub(super) fn lead_bindings(document: &mut Value, address: &str) {
+    let ports = document
+        .pointer_mut("/NetworkSettings/Ports")
+        .and_then(Value::as_object_mut);
+    for bindings in ports.into_iter().flat_map(|ports| ports.values_mut()) {
+        replace_wildcards(Some(bindings), "HostIp", address);
+    }
+}
+
+fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
+    let Some(ports) = ports.and_then(Value::as_array_mut) else {
+        return;
+    };
+    for port in ports.iter_mut() {
+        if matches!(port[field].as_str(), Some("0.0.0.0" | "::")) {
+            port[field] = json!(address);
+        }
+    }
+    // What was there for both families is there twice now.
+    let mut seen: Vec<Value> = Vec::new();
+    ports.retain(|port| {
+        let is_new = !seen.contains(port);
+        seen.push(port.clone());
+        is_new
+    });
+}
+
+/// Whether a container of a silent host belongs to a list, as far as that can be told of what was last known.
+pub(super) fn fits(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String>>) -> bool {
+    let label = |wanted: &String| {
+        let (name, value) = wanted
+            .split_once('=')
+            .map_or((wanted.as_str(), None), |(name, value)| (name, Some(value)));
+        let label = row["Labels"][name].as_str();
+        label.is_some() && value.is_none_or(|value| label == Some(value))
+    };
+    let is_running = row["State"] == "running";
+    (all || is_running || filters.contains_key("status"))
+        && filters.iter().all(|(kind, wanted)| match kind.as_str() {
+            "label" => wanted.iter().all(label),
+            "name" => wanted
+                .iter()
+                .any(|wanted| names_of(row).any(|name| name.contains(wanted.trim_matches(['/', '^', '$'])))),
+            "id" => wanted.iter().any(|wanted| {
+                row["Id"]
+                    .as_str()
+                    .is_some_and(|id| id.starts_with(wanted.as_str()))
+            }),
+            "status" => wanted.iter().any(|wanted| row["State"] == wanted.as_str()),
+            // Nobody knows, and a container too many is seen.
+            _ => true,
+        })
+}
+
+/// Documents of all hosts, each once.
+pub(super) fn once(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
+    let mut seen = HashSet::new();
+    let all = lists.into_iter().flatten();
+    all.filter(|document| seen.insert(document[by].to_string()))
+        .collect()
+}
+
+/// Images of all hosts, each once and with all its names: a host that only keeps one ready has none for it.
+pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
+    let mut names: BTreeMap<(String, &str), Vec<Value>> = BTreeMap::new();
+    for image in lists.iter().flatten() {
+        for kind in ["RepoTags", "RepoDigests"] {
+            let known = names.entry((image["Id"].to_string(), kind)).or_default();
+            for name in image[kind].as_array().into_iter().flatten() {
+                if !known.contains(name) && !name.as_str().is_some_and(|name| name.starts_with("<none>")) {
+                    known.push(name.clone());
+                }
+            }
+        }
+    }
+    let mut all = once(lists, "Id");
+    for image in &mut all {
+        for kind in ["RepoTags", "RepoDigests"] {
+            if let Some(known) = names
+                .remove(&(image["Id"].to_string(), kind))
+                .filter(|known| !known.is_empty())
+            {
+                image[kind] = Value::Array(known);
+            }
+        }
+    }
+    all
+}
+
+/// One document of several of one form: numbers are added, and lists follow each other.
+pub(super) fn sum(documents: Vec<Value>) -> Value {
+    let add = |sum: Value, next: Value| match (sum, next) {
+        (Value::Object(mut sum), Value::Object(next)) => {
+            for (name, value) in next {
+                let before = sum.get(&name).cloned().unwrap_or_default();
+                sum.insert(name, added(before, value));
+            }
+            Value::Object(sum)
+        }
+        (sum, _) => sum,
+    };
+    documents.into_iter().reduce(add).unwrap_or_default()
+}
+
+fn added(before: Value, value: Value) -> Value {
+    match (before, value) {
+        (Value::Array(mut before), Value::Array(value)) => {
+            before.extend(value);
+            Value::Array(before)
+        }
+        (Value::Number(before), Value::Number(value)) => {
+            json!(before.as_i64().unwrap_or(0) + value.as_i64().unwrap_or(0))
+        }
+        (Value::Null, value) => value,
+        (before, _) => before,
+    }
+}
+
+/// What classic Swarm said about its hosts in `docker info`, which shows it.
+pub(super) fn status(view: &View, hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
+    let reserved = berth_scheduler::reserved_by_host(view);
+    let mut lines = vec![
+        json!(["Strategy", view.strategy.as_str()]),
+        json!(["Nodes", hosts.len().to_string()]),
+    ];
+    for (host, info) in hosts {
+        lines.push(json!([
+            format!(" {}", host.name),
+            format!("{}:{}", host.address, host.port)
+        ]));
+        let mut add = |name: &str, value: String| lines.push(json!([format!("  └ {name}"), value]));
+        add("ID", host.id.clone());
+        match info {
+            Ok(info) => {
+                add("Status", "Healthy".to_owned());
+                add(
+                    "Containers",
+                    format!(
+                        "{} ({} Running, {} Paused, {} Stopped)",
+                        info["Containers"],
+                        info["ContainersRunning"],
+                        info["ContainersPaused"],
+                        info["ContainersStopped"]
+                    ),
+                );
+                add(
+                    "ServerVersion",
+                    info["ServerVersion"].as_str().unwrap_or_default().to_owned(),
+                );
+            }
+            Err(reason) => {
+                add("Status", "Unhealthy".to_owned());
+                add("Error", reason.clone());
+            }
+        }
+        let (memory, nano_cpus) = reserved.get(host.id.as_str()).copied().unwrap_or_default();
+        let hundredths = nano_cpus / 10_000_000;
+        add(
+            "Reserved CPUs",
+            format!("{}.{:02} / {}", hundredths / 100, hundredths % 100, host.cpus),
+        );
+        add(
+            "Reserved Memory",
+            format!("{} MiB / {} MiB", memory >> 20, host.memory >> 20),
+        );
+        add(
+            "Availability",
+            json!(view.availability(&host.id))
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+        );
+        let labels: Vec<String> = view
+            .labels(host)
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        add("Labels", labels.join(", "));
+    }
+    Value::Array(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(name: &str) -> HostDocument {
+        HostDocument {
+            name: name.to_owned(),
+            address: format!("192.0.2.{}", name.len()),
+            ..HostDocument::default()
+        }
+    }
+
+    fn row(name: &str, created: i64) -> Value {
+        json!({ "Id": format!("id-{name}"), "Names": [format!("/{name}")], "Created": created, "State": "running",
+            "Labels": { "a": "b" }, "Ports": [{ "IP": "0.0.0.0", "PublicPort": 80 }, { "IP": "::", "PublicPort": 80 }] })
+    }
+
+    #[test]
+    fn what_hosts_take_is_added() {
+        let one = json!({ "LayersSize": 5, "Images": [1], "BuildCache": null });
+        let other = json!({ "LayersSize": 7, "Images": [2, 3], "BuildCache": [4] });
+        let both = json!({ "LayersSize": 12, "Images": [1, 2, 3], "BuildCache": [4] });
+        assert_eq!(sum(vec![one, other]), both);
+        assert_eq!(sum(Vec::new()), Value::Null);
+    }
+
+    #[test]
+    fn a_name_is_there_once() {
+        let (a, b, c) = (host("a"), host("bb"), host("ccc"));
+        let lists = vec![
+            Rows {
+                host: &a,
+                rows: vec![row("web", 5)],
+            },
+            Rows {
+                host: &b,
+                rows: vec![row("web", 1), row("db", 3)],
+            },
+            Rows {
+                host: &c,
+                rows: vec![row("db", 2)],
+            },
+        ];
+        let all = containers(lists, None);
+        let names: Vec<&str> = all.iter().flat_map(names_of).collect();
+        assert_eq!(names, ["/web", "/db.bb", "/db", "/web.bb"]);
+        assert_eq!(all[1]["Ports"], json!([{ "IP": "192.0.2.2", "PublicPort": 80 }]));
+        assert_eq!(
+            containers(
+                vec![Rows {
+                    host: &a,
+                    rows: vec![row("x", 1), row("y", 2)]
+                }],
+                Some(1)
+            )
+            .len(),
+            1
+        );
+    }
+
+    #[test]
+    fn what_was_last_known_is_filtered() {
+        let filters = |text: &str| serde_json::from_str(text).expect("filters");
+        let mut row = row("web", 1);
+        for (all, wanted, found) in [
+            (false, "{}", true),
+            (false, r#"{"label":["a=b"]}"#, true),
+            (false, r#"{"label":["a"]}"#, true),
+            (false, r#"{"label":["a=c"]}"#, false),
+            (false, r#"{"name":["^/web$"]}"#, true),
+            (false, r#"{"name":["db"]}"#, false),
+            (false, r#"{"status":["exited"]}"#, false),
+        ] {
+            assert_eq!(fits(&row, all, &filters(wanted)), found, "{wanted}");
+        }
+        row["State"] = json!("exited");
+        assert!(!fits(&row, false, &filters("{}")) && fits(&row, true, &filters("{}")));
+        assert!(fits(&row, false, &filters(r#"{"status":["exited"]}"#)));
+    }
+
+    #[test]
+    fn an_image_has_the_names_that_any_host_has_for_it() {
+        let image = |names: &[&str]| vec![json!({ "Id": "1", "RepoTags": names, "RepoDigests": [] })];
+        let lists = vec![image(&["<none>:<none>"]), image(&["a:1"]), image(&["a:1", "b:1"])];
+        assert_eq!(images(lists), image(&["a:1", "b:1"]));
+    }
+
+    #[test]
+    fn the_status_names_the_host() {
+        for (status, wanted) in [
+            ("Up 3 seconds (healthy)", "Up 3 seconds on b (healthy)"),
+            ("Exited (0) 1 second ago", "Exited (0) 1 second ago on b"),
+        ] {
+            let mut row = json!({ "Status": status, "Labels": null });
+            name_host(&mut row, "b");
+            assert_eq!(row, json!({ "Status": wanted, "Labels": { "berth.host": "b" } }));
+        }
+    }
+
+    #[test]
+    fn a_silent_host_is_named() {
+        let (a, info) = (host("a"), json!({ "Containers": 2, "ServerVersion": "1" }));
+        let lines = status(
+            &View::default(),
+            &[(&a, Ok(&info)), (&a, Err("silent".to_owned()))],
+        )
+        .to_string();
+        assert!(
+            lines.contains(r#"["Nodes","2"]"#) && lines.contains(r#"["  └ Error","silent"]"#),
+            "{lines}"
+        );
+    }
+}

@@ -1,0 +1,164 @@
+//! A name is given once at the cluster's socket. The scheduler sees to that for new containers; a rename holds the name meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::error_codes::KEY_EXISTS;
+use berth_scheduler::keys;
+use berth_sdk::{DeleteOptions, SetOptions};
+use http::Method;
+use serde_json::Value;
+
+use super::head::Head;
+use super::{RESPONSE_TIMEOUT, Route, Router};
+use crate::error::ClusterError;
+use crate::state::view::View;
+use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::encode;
+
+/// Seconds that a name is kept for a rename, should this host fall silent meanwhile.
+const CLAIM: u64 = 30;
+/// Longest wait until the cluster has heard that a container was removed or renamed.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn conflict(name: &str, holder: &str) -> ClusterError {
+    ClusterError::Conflict(berth_scheduler::Rejection::name_in_use(name, holder))
+}
+
+/// The cluster's container of this name.
+fn placed<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth_scheduler::Container)> {
+    view.containers
+        .iter()
+        .find(|(_, container)| container.name() == name)
+}
+
+impl Router {
+    /// Refuses a name that a container has, other than `but`. The host of that container is asked: it may have been removed just now.
+    pub(super) async fn check_name(
+        self: &Arc<Self>,
+        name: &str,
+        but: Option<&str>,
+    ) -> Result<(), ClusterError> {
+        if name.is_empty() {
+            return Ok(());
+        }
+        let view = self.store.snapshot();
+        let placed_holder = placed(&view, name);
+        if let Some((id, _)) = placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != but)
+        {
+            return Err(conflict(name, id));
+        }
+        let known = placed_holder.and_then(|(id, one)| Some((one.host()?.to_owned(), id.clone())));
+        let reported = self.reported(name, |one| {
+            one.names
+                .iter()
+                .any(|known| known.strip_prefix('/') == Some(name))
+        });
+        let own = (self.identity.id.clone(), String::new());
+        for (host, id) in [own].into_iter().chain(known).chain(reported) {
+            let response = self
+                .engines
+                .get(
+                    &host,
+                    &format!("/containers/{}/json", encode(name)),
+                    RESPONSE_TIMEOUT,
+                )
+                .await;
+            let holder = match response {
+                Ok(response) => {
+                    let found: Value = response.document().unwrap_or_default();
+                    let has_it =
+                        found["Name"].as_str().and_then(|known| known.strip_prefix('/')) == Some(name);
+                    found["Id"].as_str().filter(|_| has_it).map(str::to_owned)
+                }
+                Err(error) if host == self.identity.id => return Err(error),
+                Err(_) => Some(id),
+            };
+            if let Some(holder) =
+                holder.filter(|holder| Some(holder.as_str()) != but && view.eviction(&host, holder).is_none())
+            {
+                return Err(conflict(name, &holder));
+            }
+        }
+        if let Some((id, _)) = placed_holder.filter(|(id, _)| Some(id.as_str()) != but) {
+            let is_free = |view: &View| view.containers.get(id).is_none_or(|one| one.name() != name);
+            self.store
+                .until(VIEW_TIMEOUT, |view| is_free(view).then_some(()))
+                .await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rename(
+        self: &Arc<Self>,
+        head: &Head,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
+        let (host, id) = self.find_container(reference).await?;
+        let name = head.parameter("name").unwrap_or_default();
+        let name = name.strip_prefix('/').unwrap_or(&name);
+        let target = head.with_segment(1, &id);
+        if name.is_empty()
+            || !name
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
+        {
+            // The engine refuses it in its own words.
+            return Ok(Route::Forward(host, target));
+        }
+        self.claim(name).await?;
+        let renamed = async {
+            self.check_name(name, Some(&id)).await?;
+            let response = self
+                .engines
+                .send(&host, (Method::POST, &target), &Value::Null, LOCAL_TIMEOUT)
+                .await?
+                .success()?;
+            self.until_recorded((&host, &id), "renamed", |one| one.name() == name)
+                .await?;
+            Ok(Route::Respond(response.status, Value::Null))
+        };
+        let renamed = renamed.await;
+        // It goes by itself if the store does not answer.
+        drop(
+            self.store
+                .client
+                .delete(&keys::of("names", name), &DeleteOptions::default())
+                .await,
+        );
+        renamed
+    }
+
+    /// Keeps a name for a moment, and waits until this host has seen every request that came before.
+    async fn claim(&self, name: &str) -> Result<(), ClusterError> {
+        let options = SetOptions {
+            ttl: Some(CLAIM),
+            prev_exist: Some(false),
+            ..SetOptions::default()
+        };
+        match self
+            .store
+            .client
+            .set(&keys::of("names", name), &self.identity.id, &options)
+            .await
+        {
+            Ok(response) => {
+                let index = response.event.node.modified_index;
+                self.store
+                    .until(VIEW_TIMEOUT, |view| (view.index >= index).then_some(()))
+                    .await;
+                Ok(())
+            }
+            Err(error) if error.store_code() == Some(KEY_EXISTS) => {
+                Err(conflict(name, "that is being renamed"))
+            }
+            // `.` and `..` are no keys, and no names either.
+            Err(error) if error.is_store_refusal() => Ok(()),
+            Err(error) => Err(ClusterError::unavailable(format!(
+                "the cluster's store does not answer, so that nobody knows whether the name is free: {}. The host's own socket \
+                 works without it",
+                error.chain()
+            ))),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! A container joins networks of its own host. A network that nothing uses yet follows the container there.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::head::Head;
+use super::{Route, Router};
+use crate::agent::documents::{is_user_network, network_body};
+use crate::agent::steps::{ensure_network, remove_if_unused};
+use crate::error::ClusterError;
+
+impl Router {
+    /// `network connect` and `disconnect`.
+    pub(super) async fn of_network_change(
+        self: &Arc<Self>,
+        head: &Head,
+        network: &str,
+        body: &[u8],
+    ) -> Result<Route, ClusterError> {
+        let request: Value = serde_json::from_slice(body).unwrap_or_default();
+        let Some(reference) = request["Container"].as_str() else {
+            return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        };
+        let (host, id) = self.find_container(reference).await?;
+        if host == self.identity.id {
+            return Ok(Route::Forward(host, head.target.clone()));
+        }
+        let engine = self.engines.on(&host);
+        if id != reference && engine.container(reference).await?.is_none() {
+            // The other engine does not know the container by a name that only the cluster has.
+            return Err(ClusterError::bad_request(format!(
+                "name the container by its id here: {id}"
+            )));
+        }
+        if is_user_network(network)
+            && engine.network(network).await?.is_none()
+            && let Some(here) = self.engines.local().network(network).await?
+        {
+            let network_id = here["Id"].as_str().unwrap_or_default();
+            if !self.engines.local().is_unused("network", network_id).await? {
+                return Err(ClusterError::bad_request(format!(
+                    "network {network} has containers on {}, and {reference} is on {}: a bridge network is on one host",
+                    self.identity.name(),
+                    self.store.view.borrow().host_name(&host)
+                )));
+            }
+            ensure_network(&self.agent, &host, network_id, &network_body(&here)).await?;
+            remove_if_unused(&self.agent, network_id).await;
+        }
+        Ok(Route::Forward(host, head.target.clone()))
+    }
+}

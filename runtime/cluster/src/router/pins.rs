@@ -1,0 +1,210 @@
+//! Where the things are that a new container names. The engines are asked, since a client may have made a volume a moment ago; of
+//! a host that does not answer, its last word counts.
+
+use std::sync::Arc;
+
+use berth_scheduler::{Image, Pin, Request, Tie};
+use berth_wire::cluster::Inventory;
+use berth_wire::docker::CreateRequest;
+use serde_json::Value;
+
+use super::request::{address_of_host, path_of_host, volumes};
+use super::{RESPONSE_TIMEOUT, Router};
+use crate::agent::documents::{is_user_network, network_body, shared_with};
+use crate::error::ClusterError;
+use crate::transport::http::encode;
+
+/// The hosts that have something, with what they say of it; null for a host that does not answer.
+pub(super) type Holders = Vec<(String, Value)>;
+
+impl Router {
+    /// This host if it has something, and else all others that have.
+    pub(super) async fn holders(
+        self: &Arc<Self>,
+        target: &str,
+        has: impl Fn(&Inventory) -> bool,
+    ) -> Result<Holders, ClusterError> {
+        let own = &self.identity.id;
+        let response = self.engines.get(own, target, RESPONSE_TIMEOUT).await?;
+        if response.status.is_success() {
+            return Ok(vec![(own.clone(), response.document().unwrap_or_default())]);
+        }
+        Ok(self.other_holders(target, has).await)
+    }
+
+    /// The other hosts that have something; those that answer come first.
+    pub(super) async fn other_holders(
+        self: &Arc<Self>,
+        target: &str,
+        has: impl Fn(&Inventory) -> bool,
+    ) -> Holders {
+        let own = &self.identity.id;
+        let view = self.store.snapshot();
+        let responses = self
+            .ask_some(
+                target,
+                |host| host != own && !view.is_lost(host),
+                RESPONSE_TIMEOUT,
+            )
+            .await;
+        let mut holders = Holders::new();
+        for host in view.hosts.keys().filter(|host| *host != own) {
+            match responses.iter().find(|(asked, _)| asked.id == *host) {
+                Some((_, Ok(response))) if response.status.is_success() => {
+                    holders.insert(0, (host.clone(), response.document().unwrap_or_default()));
+                }
+                Some((_, Ok(_))) => {}
+                _ if view.status.get(host).is_some_and(|status| has(&status.inventory)) => {
+                    holders.push((host.clone(), Value::Null));
+                }
+                _ => {}
+            }
+        }
+        holders
+    }
+
+    /// The image of this name, and a host that has it; none if no host that answers has.
+    pub(super) async fn pin_image(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<(Image, String)>, ClusterError> {
+        Ok(self.current_image(name).await?.map(|(host, image)| {
+            let is_id = image
+                .id
+                .trim_start_matches("sha256:")
+                .starts_with(name.trim_start_matches("sha256:"));
+            let image = Image {
+                name: if is_id { image.id.clone() } else { name.to_owned() },
+                id: image.id,
+                digest: image.repo_digests.into_iter().next().unwrap_or_default(),
+                architecture: image.architecture,
+            };
+            (image, host)
+        }))
+    }
+
+    /// Notes in a request where its containers, networks, volumes and paths are. Returns warnings for the client.
+    pub(super) async fn pin(
+        self: &Arc<Self>,
+        request: &mut Request,
+        read: &CreateRequest,
+    ) -> Result<Vec<String>, ClusterError> {
+        let mut warnings = Vec::new();
+        let config = &read.host_config;
+        for name in shared_with(config) {
+            // A link may be to a service; the engine refuses what is neither.
+            if let Ok((host, id)) = self.find_container(name).await {
+                add(
+                    request,
+                    Tie::Container(id),
+                    format!("container {name}"),
+                    vec![host],
+                    false,
+                );
+            }
+        }
+        let networks = read
+            .networking_config
+            .endpoints_config
+            .keys()
+            .chain([&config.network_mode]);
+        for name in networks.filter(|name| is_user_network(name)) {
+            self.pin_network(request, name).await?;
+        }
+        for name in volumes(config) {
+            warnings.extend(self.pin_volume(request, name).await?);
+            request
+                .requirements
+                .bound
+                .get_or_insert_with(|| format!("volume {name}"));
+        }
+        if let Some(address) = address_of_host(config).map(|address| address.to_string()) {
+            let owner = self.hosts().into_iter().find(|host| host.address == address);
+            let owner = owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone());
+            request
+                .requirements
+                .bound
+                .get_or_insert_with(|| format!("address {address}"));
+            add(
+                request,
+                Tie::Host,
+                format!("address {address}"),
+                vec![owner],
+                false,
+            );
+        }
+        if let Some(description) = path_of_host(config) {
+            // A client that chooses hosts by their labels means the path on these.
+            let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
+            request
+                .requirements
+                .bound
+                .get_or_insert_with(|| description.clone());
+            let description = format!("{description} of the host that was asked");
+            add(
+                request,
+                Tie::Host,
+                description,
+                vec![self.identity.id.clone()],
+                is_chosen,
+            );
+        }
+        Ok(warnings)
+    }
+
+    async fn pin_network(self: &Arc<Self>, request: &mut Request, name: &str) -> Result<(), ClusterError> {
+        let id_in = |inventory: &Inventory| {
+            let mut networks = inventory.networks.iter();
+            networks
+                .find(|(id, known)| *known == name || *id == name)
+                .map(|(id, _)| id.clone())
+        };
+        let holders = self
+            .holders(&format!("/networks/{}", encode(name)), |one| id_in(one).is_some())
+            .await?;
+        let Some((host, network)) = holders.into_iter().next() else {
+            // As on one host, the network has to be there at the start; the client will make it where it asks.
+            add(
+                request,
+                Tie::Host,
+                format!("network {name}"),
+                vec![self.identity.id.clone()],
+                false,
+            );
+            return Ok(());
+        };
+        let reported = || id_in(&self.store.view.borrow().status.get(&host)?.inventory);
+        let id = network["Id"]
+            .as_str()
+            .map(str::to_owned)
+            .or_else(reported)
+            .unwrap_or_default();
+        if !is_user_network(network["Name"].as_str().unwrap_or(name)) {
+            return Ok(());
+        }
+        let is_soft = host == self.identity.id && self.engines.on(&host).is_unused("network", &id).await?;
+        if !network.is_null() {
+            request.networks.insert(id.clone(), network_body(&network));
+        }
+        add(
+            request,
+            Tie::Network(id),
+            format!("network {name}"),
+            vec![host],
+            is_soft,
+        );
+        Ok(())
+    }
+}
+
+pub(super) fn add(request: &mut Request, tie: Tie, description: String, hosts: Vec<String>, is_soft: bool) {
+    if matches!(tie, Tie::Network(_) | Tie::Container(_)) && !request.requirements.ties.insert(tie.clone()) {
+        return;
+    }
+    request.pins.push(Pin {
+        tie,
+        description,
+        hosts,
+        is_soft,
+    });
+}

@@ -1,0 +1,221 @@
+//! What a create request asks of the cluster: classic Swarm's expressions, and what ties the container to a host. Pure.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use berth_scheduler::{Request, Reschedule, Rule, SINGLE_LABEL};
+use berth_wire::cluster::Reserved;
+use berth_wire::docker::{CreateRequest, HostConfig};
+use serde_json::{Value, json};
+
+use crate::agent::documents::{ports_of, resources};
+use crate::error::ClusterError;
+
+/// Each kind of expression: what it begins with among the variables, and the label that holds a list of them.
+const KINDS: [(&str, &str); 3] = [
+    ("constraint:", "com.docker.swarm.constraints"),
+    ("affinity:", "com.docker.swarm.affinities"),
+    ("reschedule:", "com.docker.swarm.reschedule-policies"),
+];
+
+/// Expressions of one kind in a request; every host reads each of them.
+const MAX_EXPRESSIONS: usize = 100;
+
+/// Devices that every host has.
+const USUAL_DEVICES: [&str; 4] = ["/dev/fuse", "/dev/net/tun", "/dev/null", "/dev/urandom"];
+
+/// The request without what other hosts have to be asked for. Expressions leave the variables and become labels.
+pub(super) fn understand(mut body: Value, read: &CreateRequest, name: &str) -> Result<Request, ClusterError> {
+    let [constraints, affinities, policies] = KINDS.map(|kind| take_expressions(&mut body, kind));
+    let rules = |kind: &str, texts: Vec<String>| -> Result<Vec<Rule>, ClusterError> {
+        let rules = texts.iter().map(|text| Rule::parse(text));
+        rules
+            .collect::<Result<_, _>>()
+            .map_err(|error| ClusterError::bad_request(format!("{kind} {error}")))
+    };
+    let reschedule = match policies?.last().map(String::as_str) {
+        None => Reschedule::ByPolicy,
+        Some("on-node-failure") => Reschedule::Always,
+        Some("no" | "off") => Reschedule::Never,
+        Some(other) => {
+            return Err(ClusterError::bad_request(format!(
+                "reschedule {other:?}: write on-node-failure or no"
+            )));
+        }
+    };
+    let single = read.config.labels.get(SINGLE_LABEL);
+    if let Some(other) = single.filter(|value| !matches!(value.as_str(), "true" | "false")) {
+        return Err(ClusterError::bad_request(format!(
+            "label {SINGLE_LABEL}={other:?}: write true or false"
+        )));
+    }
+    let (service, slot) = service_and_slot(&read.config.labels);
+    let mut request = Request {
+        name: name.to_owned(),
+        constraints: rules("constraint", constraints?)?,
+        affinities: rules("affinity", affinities?)?,
+        reschedule,
+        service: service.unwrap_or_else(|| read.config.image.clone()),
+        slot: slot.unwrap_or_default(),
+        create: body,
+        ..Request::default()
+    };
+    request.requirements.reserved = Reserved {
+        ports: ports_of(&read.host_config.port_bindings)
+            .map(|(_, port)| port)
+            .collect(),
+        ..resources(&read.host_config)
+    };
+    Ok(request)
+}
+
+fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<Vec<String>, ClusterError> {
+    let mut all: Vec<String> = match body["Labels"][label].as_str() {
+        Some(list) => serde_json::from_str(list).map_err(|_| {
+            ClusterError::bad_request(format!("label {label}: write a list in JSON, such as [\"a==b\"]"))
+        })?,
+        None => Vec::new(),
+    };
+    if let Some(variables) = body.get_mut("Env").and_then(Value::as_array_mut) {
+        variables.retain(|variable| {
+            let text = variable.as_str().and_then(|text| text.strip_prefix(prefix));
+            // Compose writes a variable without a value with its sign.
+            let text = text.map(|text| {
+                if prefix == KINDS[2].0 {
+                    text.trim_end_matches('=')
+                } else {
+                    text
+                }
+            });
+            all.extend(
+                text.filter(|text| !all.iter().any(|known| known == text))
+                    .map(str::to_owned),
+            );
+            text.is_none()
+        });
+    }
+    if all.len() > MAX_EXPRESSIONS {
+        return Err(ClusterError::bad_request(format!(
+            "{} expressions with {prefix} are more than {MAX_EXPRESSIONS}",
+            all.len()
+        )));
+    }
+    if !all.is_empty() {
+        body["Labels"][label] = json!(json!(all).to_string());
+    }
+    Ok(all)
+}
+
+/// The service of a compose project, and which of its copies.
+fn service_and_slot(labels: &BTreeMap<String, String>) -> (Option<String>, Option<String>) {
+    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}"));
+    let service = label("project")
+        .zip(label("service"))
+        .map(|(project, service)| format!("{project}/{service}"));
+    let is_one_off = label("oneoff").is_some_and(|value| value == "True");
+    let number = label("container-number").filter(|_| !is_one_off);
+    let slot = service
+        .as_ref()
+        .zip(number)
+        .map(|(service, number)| format!("{service}/{number}"));
+    (service, slot)
+}
+
+/// The sources of a request's mounts: names of volumes, and paths.
+fn sources(host: &HostConfig) -> impl Iterator<Item = &str> {
+    let binds = host
+        .binds
+        .iter()
+        .flatten()
+        .filter_map(|bind| Some(bind.split_once(':')?.0));
+    let mounts = host.mounts.iter().flatten().map(|mount| mount.source.as_str());
+    binds.chain(mounts).filter(|source| !source.is_empty())
+}
+
+/// The volumes that a request names.
+pub(super) fn volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
+    sources(host).filter(|source| !source.starts_with('/'))
+}
+
+/// A path or a device of the host that a request names, in words.
+pub(super) fn path_of_host(host: &HostConfig) -> Option<String> {
+    let path = sources(host)
+        .find(|source| source.starts_with('/'))
+        .map(|path| format!("path {path}"));
+    let mut devices = host
+        .devices
+        .iter()
+        .flatten()
+        .map(|device| device.path_on_host.as_str());
+    path.or_else(|| {
+        devices
+            .find(|path| !USUAL_DEVICES.contains(path))
+            .map(|path| format!("device {path}"))
+    })
+}
+
+/// An address at which a request publishes a port, and which only one host has.
+pub(super) fn address_of_host(host: &HostConfig) -> Option<IpAddr> {
+    let bindings = host.port_bindings.values().flatten().flatten();
+    let mut addresses = bindings.filter_map(|binding| binding.host_ip.parse::<IpAddr>().ok());
+    addresses.find(|address| !address.is_unspecified() && !address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use http::StatusCode;
+
+    use super::*;
+
+    fn understood(body: &Value) -> Result<Request, ClusterError> {
+        understand(
+            body.clone(),
+            &serde_json::from_value(body.clone()).expect("a request"),
+            "web",
+        )
+    }
+
+    #[test]
+    fn expressions_leave_the_variables_and_become_labels() {
+        let request = understood(&json!({ "Image": "app",
+            "Env": ["A=1", "constraint:storage=ssd", "affinity:container!=db*", "reschedule:on-node-failure="],
+            "Labels": { "com.docker.swarm.constraints": "[\"zone==~eu\"]" },
+            "HostConfig": { "Memory": 64, "CpuQuota": 50_000, "PortBindings": { "53/udp": [{ "HostPort": "53" }, { "HostPort": "" }] } } }))
+        .expect("understood");
+        assert_eq!(request.create["Env"], json!(["A=1"]));
+        assert_eq!(
+            request.create["Labels"]["com.docker.swarm.constraints"],
+            r#"["zone==~eu","storage=ssd"]"#
+        );
+        assert_eq!((request.constraints.len(), request.affinities.len()), (2, 1));
+        assert_eq!(request.reschedule, Reschedule::Always);
+        let reserved = request.requirements.reserved;
+        assert_eq!((reserved.memory, reserved.nano_cpus), (64, 500_000_000));
+        assert_eq!(reserved.ports, ["53/udp".to_owned()].into());
+    }
+
+    #[test]
+    fn wrong_expressions_are_refused_by_name() {
+        for (body, description) in [
+            (
+                json!({ "Env": ["constraint:ssd"] }),
+                "constraint \"ssd\": write KEY==VALUE",
+            ),
+            (json!({ "Env": ["reschedule:always"] }), "on-node-failure or no"),
+            (
+                json!({ "Labels": { "com.docker.swarm.affinities": "a==b" } }),
+                "a list in JSON",
+            ),
+            (
+                json!({ "Env": (0..101).map(|at| format!("constraint:a!={at}")).collect::<Vec<_>>() }),
+                "more than 100",
+            ),
+        ] {
+            let error = understood(&body).expect_err(description);
+            assert!(
+                error.status() == StatusCode::BAD_REQUEST && error.to_string().contains(description),
+                "{error:?}"
+            );
+        }
+    }
+}

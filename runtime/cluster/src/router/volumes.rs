@@ -1,0 +1,221 @@
+//! A volume's name leads to the host that has its data, also while that host is down. Volumes of one name on several hosts (twins)
+//! come only from a host's own socket, or from `volume create` followed by a container with a hard constraint on one host.
+
+use std::sync::{Arc, PoisonError};
+
+use berth_scheduler::{Request, Tie};
+use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::head::Head;
+use super::pins::{Holders, add};
+use super::{Route, Router};
+use crate::agent::documents::pick;
+use crate::error::ClusterError;
+use crate::transport::http::encode;
+
+/// Names that `volume create` is remembered for; beyond that all are forgotten.
+const MAX_REQUESTED: usize = 10_000;
+
+fn path(name: &str) -> String {
+    format!("/volumes/{}", encode(name))
+}
+
+/// Where the volumes of one name are.
+#[derive(Debug)]
+enum Location {
+    Nowhere,
+    /// Only here, without data, options or containers: it can follow its first container to any host.
+    Placeholder(Value),
+    /// The first of these hosts is the one that the name leads to.
+    Hosts(Holders),
+}
+
+impl Router {
+    async fn locate_volume(self: &Arc<Self>, name: &str) -> Result<Location, ClusterError> {
+        let path = path(name);
+        let own = self.engines.local().volume(name).await?;
+        let is_placeholder = match &own {
+            Some(volume) => self.is_placeholder(name, volume).await?,
+            None => false,
+        };
+        if own.is_none() || is_placeholder {
+            self.store.until_synced().await;
+            self.store.require_synced()?;
+        }
+        let others = self.other_holders(&path, |inventory| inventory.volumes.contains(name));
+        let mut others = self.rank_twins(name, others.await).await;
+        Ok(match own {
+            None if others.is_empty() => Location::Nowhere,
+            Some(volume) if is_placeholder && others.is_empty() => Location::Placeholder(volume),
+            Some(volume) => {
+                let position = if is_placeholder { others.len() } else { 0 };
+                others.insert(position, (self.identity.id.clone(), volume));
+                Location::Hosts(others)
+            }
+            None => Location::Hosts(others),
+        })
+    }
+
+    /// Twins in use come first, then those of silent hosts, which may be in use, and then the oldest.
+    async fn rank_twins(&self, name: &str, holders: Holders) -> Holders {
+        let (has_twins, mut ranked) = (holders.len() > 1, Vec::new());
+        for (host, volume) in holders {
+            let is_used = has_twins
+                && !volume.is_null()
+                && self.engines.on(&host).is_unused("volume", name).await == Ok(false);
+            let created = OffsetDateTime::parse(volume["CreatedAt"].as_str().unwrap_or_default(), &Rfc3339);
+            ranked.push(((!is_used, created.ok()), (host, volume)));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, holder)| holder).collect()
+    }
+
+    pub(super) async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {
+        Ok(self.engines.local().volume(name).await?.is_some())
+    }
+
+    /// The host that handles requests about a volume: this one if none has it.
+    pub(super) async fn find_volume(self: &Arc<Self>, name: &str) -> Result<String, ClusterError> {
+        let Location::Hosts(mut holders) = self.locate_volume(name).await? else {
+            return Ok(self.identity.id.clone());
+        };
+        let (host, volume) = holders.swap_remove(0);
+        if volume.is_null() {
+            let view = self.store.view.borrow();
+            let host = view.host_name(&host);
+            return Err(ClusterError::unavailable(format!(
+                "volume {name} is on {host}, which does not answer. If that host is gone for good: berth hosts rm {host}"
+            )));
+        }
+        Ok(host)
+    }
+
+    /// Creating a volume that exists returns that volume, as on one host.
+    pub(super) async fn create_volume(
+        self: &Arc<Self>,
+        head: &Head,
+        body: &[u8],
+    ) -> Result<Route, ClusterError> {
+        let request: Value = serde_json::from_slice(body).unwrap_or_default();
+        let host = match request["Name"].as_str().filter(|name| !name.is_empty()) {
+            Some(name) => self.find_volume(name).await?,
+            None => self.identity.id.clone(),
+        };
+        if let Some(name) = request["Name"].as_str() {
+            let mut requested = self
+                .requested_volumes
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if requested.len() >= MAX_REQUESTED {
+                requested.clear();
+            }
+            requested.insert(name.to_owned());
+        }
+        Ok(Route::Forward(host, head.target.clone()))
+    }
+
+    /// Whether a client has asked for a new volume of this name here since the last container with it.
+    fn was_requested(&self, name: &str) -> bool {
+        self.requested_volumes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(name)
+    }
+
+    /// Ties a new container to its volume. Returns a warning if there are twins.
+    pub(super) async fn pin_volume(
+        self: &Arc<Self>,
+        request: &mut Request,
+        name: &str,
+    ) -> Result<Option<String>, ClusterError> {
+        let (is_requested, mut warning) = (self.was_requested(name), None);
+        let (hosts, template, is_soft) = match self.locate_volume(name).await? {
+            Location::Nowhere => (Vec::new(), None, true),
+            Location::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
+            Location::Hosts(holders) => {
+                let (mut hosts, mut volumes): (Vec<String>, Vec<Value>) = holders.into_iter().unzip();
+                let mut template = None;
+                let named = self.named_host(request).filter(|named| !hosts.contains(named));
+                if let Some(named) = named.filter(|_| is_requested) {
+                    let view = self.store.view.borrow();
+                    let (data, empty) = (view.host_name(&hosts[0]), view.host_name(&named));
+                    warning = Some(format!(
+                        "volume {name} is on {data}; the constraint gives this container an empty one of that name on {empty}"
+                    ));
+                    template = Some(volumes.swap_remove(0)).filter(|volume| !volume.is_null());
+                    hosts = vec![named];
+                } else if hosts.len() > 1 && request.constraints.iter().all(berth_scheduler::Rule::is_soft) {
+                    let view = self.store.view.borrow();
+                    let names: Vec<&str> = hosts.iter().map(|host| view.host_name(host)).collect();
+                    let all = names.join(", ");
+                    // A network or a container that it needs may decide.
+                    let fits = |host: &&String| {
+                        request
+                            .pins
+                            .iter()
+                            .all(|pin| pin.is_soft || pin.hosts.contains(host))
+                    };
+                    let chosen = hosts.iter().find(fits).unwrap_or(&hosts[0]).clone();
+                    warning = Some(format!(
+                        "each of {all} has a volume {name}; this container gets that of {}",
+                        view.host_name(&chosen)
+                    ));
+                    hosts = vec![chosen];
+                }
+                (hosts, template, false)
+            }
+        };
+        if let Some(volume) = template {
+            request
+                .volumes
+                .insert(name.to_owned(), pick(&volume, &["Name", "Driver", "Labels"]));
+        }
+        add(
+            request,
+            Tie::Volume(name.to_owned()),
+            format!("volume {name}"),
+            hosts,
+            is_soft,
+        );
+        Ok(warning)
+    }
+
+    /// The host that a request demands by its name or id.
+    fn named_host(&self, request: &Request) -> Option<String> {
+        let wanted = request
+            .constraints
+            .iter()
+            .find_map(berth_scheduler::Rule::required_host)?;
+        let is_wanted = |text: &str| text.eq_ignore_ascii_case(wanted);
+        let host = self
+            .hosts()
+            .into_iter()
+            .find(|host| is_wanted(&host.id) || is_wanted(&host.name))?;
+        Some(host.id.clone())
+    }
+
+    /// Removes this host's volume of a name if it is a placeholder: its container was created on another host.
+    pub(super) async fn remove_placeholder(&self, name: &str) {
+        if let Ok(Some(volume)) = self.engines.local().volume(name).await
+            && self.is_placeholder(name, &volume).await == Ok(true)
+        {
+            // The engine keeps one that a container has taken meanwhile.
+            drop(self.engines.local().remove_volume(name).await);
+        }
+    }
+
+    /// Whether a volume of this host has no data, no options and no container.
+    async fn is_placeholder(&self, name: &str, volume: &Value) -> Result<bool, ClusterError> {
+        let is_plain = volume["Options"]
+            .as_object()
+            .is_none_or(serde_json::Map::is_empty);
+        let entries = tokio::fs::read_dir(volume["Mountpoint"].as_str().unwrap_or_default()).await;
+        let is_empty = match entries {
+            Ok(mut entries) => matches!(entries.next_entry().await, Ok(None)),
+            Err(_) => false,
+        };
+        Ok(is_plain && is_empty && self.engines.local().is_unused("volume", name).await?)
+    }
+}

@@ -1,0 +1,81 @@
+//! Writes to the cluster's documents.
+
+use std::time::Duration;
+
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
+use berth_scheduler::keys::of as key;
+use berth_sdk::{EtcdClient, SdkError, SetOptions};
+use berth_wire::cluster::HostDocument;
+use berth_wire::transaction::Transaction;
+
+use super::ClusterStore;
+
+/// How long the view may take to show a write of this host.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The outcome of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommitOutcome {
+    /// The view of this host has it.
+    Applied,
+    /// A condition failed, so it will never be applied.
+    Rejected,
+    /// It may or may not be applied.
+    Unknown,
+}
+
+/// Whether a transaction was rejected because the keys are no longer as they were read.
+pub(crate) fn is_conflict(error: &SdkError) -> bool {
+    matches!(
+        error.store_code(),
+        Some(COMPARE_FAILED | KEY_NOT_FOUND | KEY_EXISTS)
+    )
+}
+
+impl ClusterStore {
+    /// Sends a transaction, and waits until the view has it.
+    pub(crate) async fn write(&self, transaction: &Transaction) -> CommitOutcome {
+        self.write_by(&self.writer, transaction).await
+    }
+
+    /// The same for a client, which would rather wait for a slow store than try again.
+    pub(crate) async fn write_for_client(&self, transaction: &Transaction) -> CommitOutcome {
+        self.write_by(&self.client, transaction).await
+    }
+
+    async fn write_by(&self, store: &EtcdClient, transaction: &Transaction) -> CommitOutcome {
+        match store.transaction(transaction).await {
+            Ok(response) => {
+                let seen = self
+                    .until(VIEW_TIMEOUT, |view| (view.index >= response.index).then_some(()))
+                    .await;
+                seen.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied)
+            }
+            Err(error) => {
+                tracing::debug!(error = error.chain(), "a write about containers was not made");
+                if error.is_store_refusal() {
+                    CommitOutcome::Rejected
+                } else {
+                    CommitOutcome::Unknown
+                }
+            }
+        }
+    }
+}
+
+/// Writes what a host is. One that is not in the cluster any more does not come back by that.
+pub(crate) async fn write_host(
+    store: &EtcdClient,
+    host: &HostDocument,
+    is_new: bool,
+) -> Result<(), SdkError> {
+    let text = serde_json::to_string(host).unwrap_or_default();
+    let options = SetOptions {
+        prev_exist: (!is_new).then_some(true),
+        ..SetOptions::default()
+    };
+    store
+        .set(&key("hosts", &host.id), &text, &options)
+        .await
+        .map(drop)
+}

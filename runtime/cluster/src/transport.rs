@@ -1,0 +1,7 @@
+//! Connections between hosts, and to their engines.
+
+pub(crate) mod engine_api;
+pub(crate) mod engines;
+pub(crate) mod http;
+pub(crate) mod relay;
+pub(crate) mod tls;

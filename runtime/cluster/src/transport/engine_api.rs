@@ -1,0 +1,205 @@
+//! The calls of the Engine API that the cluster makes itself. Bodies that create something stay JSON, so unknown fields survive.
+
+use std::time::Duration;
+
+use berth_wire::docker::{
+    ContainerInspect, ContainerSummary, CreateResponse, ImageInspect, ImageSummary, NetworkResource,
+};
+use http::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::engines::Engines;
+use super::http::{BufferedResponse, encode, hand_over, image_path};
+use crate::error::ClusterError;
+
+/// How long another host may take to respond about one object. A busy host must not be taken for one that lacks it.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A container may have asked for minutes to stop, and an image may be large.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The engine of one host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Engine<'a> {
+    engines: &'a Engines,
+    host: &'a str,
+}
+
+/// What a placed container is created with, beside the client's request.
+#[derive(Debug)]
+pub(crate) struct CreateOptions<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) image_id: &'a str,
+    pub(crate) platform: &'a str,
+}
+
+impl Engines {
+    pub(crate) fn on<'a>(&'a self, host: &'a str) -> Engine<'a> {
+        Engine { engines: self, host }
+    }
+
+    pub(crate) fn local(&self) -> Engine<'_> {
+        self.on(&self.id)
+    }
+}
+
+impl Engine<'_> {
+    /// None if the engine has no such object.
+    async fn get<T: DeserializeOwned>(self, target: &str) -> Result<Option<T>, ClusterError> {
+        let response = self.engines.get(self.host, target, RESPONSE_TIMEOUT).await?;
+        if response.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let document = response.success()?.document().map(Some);
+        document.map_err(|error| ClusterError::internal("reading a response of the engine", &error))
+    }
+
+    async fn post(self, target: &str, body: &Value) -> Result<BufferedResponse, ClusterError> {
+        let response = self
+            .engines
+            .send(self.host, (Method::POST, target), body, CHANGE_TIMEOUT)
+            .await?;
+        if response.status == StatusCode::NOT_MODIFIED {
+            return Ok(response);
+        }
+        response.success()
+    }
+
+    /// Succeeds also if the object is gone already.
+    async fn delete(self, target: &str) -> Result<(), ClusterError> {
+        let response = self
+            .engines
+            .send(self.host, (Method::DELETE, target), &Value::Null, CHANGE_TIMEOUT)
+            .await?;
+        if response.status == StatusCode::NOT_FOUND {
+            return Ok(());
+        }
+        response.success().map(drop)
+    }
+
+    pub(crate) async fn containers(self) -> Result<Vec<ContainerSummary>, ClusterError> {
+        self.get("/containers/json?all=1")
+            .await
+            .map(Option::unwrap_or_default)
+    }
+
+    /// Whether no container, running or not, names this `network` or `volume`.
+    pub(crate) async fn is_unused(self, kind: &str, name: &str) -> Result<bool, ClusterError> {
+        let filters = encode(&json!({ kind: [name] }).to_string());
+        let users: Option<Vec<Value>> = self
+            .get(&format!("/containers/json?all=1&filters={filters}"))
+            .await?;
+        Ok(users.is_some_and(|users| users.is_empty()))
+    }
+
+    pub(crate) async fn container(self, reference: &str) -> Result<Option<ContainerInspect>, ClusterError> {
+        self.get(&format!("/containers/{}/json", encode(reference))).await
+    }
+
+    /// Returns the engine's warnings.
+    pub(crate) async fn create_container(
+        self,
+        options: &CreateOptions<'_>,
+        body: &Value,
+    ) -> Result<Vec<String>, ClusterError> {
+        let target = format!(
+            "/containers/create?name={}&platform={}&berth-id={}&berth-image={}",
+            encode(options.name),
+            encode(options.platform),
+            options.id,
+            encode(options.image_id)
+        );
+        let response = self.post(&target, body).await?;
+        Ok(response.document::<CreateResponse>().unwrap_or_default().warnings)
+    }
+
+    pub(crate) async fn start(self, id: &str) -> Result<(), ClusterError> {
+        self.post(&format!("/containers/{id}/start"), &Value::Null)
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn stop(self, id: &str) -> Result<(), ClusterError> {
+        self.post(&format!("/containers/{id}/stop"), &Value::Null)
+            .await
+            .map(drop)
+    }
+
+    /// Kills it if it runs, and keeps its volumes.
+    pub(crate) async fn remove_container(self, id: &str) -> Result<(), ClusterError> {
+        self.delete(&format!("/containers/{id}?force=1")).await
+    }
+
+    /// With `all`, also the intermediate ones.
+    pub(crate) async fn images(self, all: bool) -> Result<Vec<ImageSummary>, ClusterError> {
+        self.get(&format!("/images/json?all={}", u8::from(all)))
+            .await
+            .map(Option::unwrap_or_default)
+    }
+
+    pub(crate) async fn image(self, reference: &str) -> Result<Option<ImageInspect>, ClusterError> {
+        self.get(&image_path(reference, "json")).await
+    }
+
+    pub(crate) async fn tag(self, id: &str, name: &str) -> Result<(), ClusterError> {
+        let target = format!("{}?repo={}", image_path(id, "tag"), encode(name));
+        self.post(&target, &Value::Null).await.map(drop)
+    }
+
+    pub(crate) async fn pull(self, reference: &str) -> Result<(), ClusterError> {
+        let target = format!("/images/create?fromImage={}", encode(reference));
+        self.post(&target, &Value::Null).await?.finished()
+    }
+
+    /// Loads an image from the engine of another host.
+    pub(crate) async fn copy_image(self, from: &str, id: &str) -> Result<(), ClusterError> {
+        let (source, target) = (
+            self.engines.connect(from).await?,
+            self.engines.connect(self.host).await?,
+        );
+        let copied = hand_over(source, &image_path(id, "get"), target, "/images/load?quiet=1").await;
+        copied
+            .map_err(|error| ClusterError::internal("copying it from another host", &error))?
+            .finished()
+    }
+
+    pub(crate) async fn networks(self) -> Result<Vec<NetworkResource>, ClusterError> {
+        self.get("/networks").await.map(Option::unwrap_or_default)
+    }
+
+    pub(crate) async fn network(self, reference: &str) -> Result<Option<Value>, ClusterError> {
+        self.get(&format!("/networks/{}", encode(reference))).await
+    }
+
+    /// Creates a network under the id that it has on another host.
+    pub(crate) async fn create_network(self, id: &str, body: &Value) -> Result<(), ClusterError> {
+        self.post(&format!("/networks/create?berth-id={id}"), body)
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn remove_network(self, id: &str) -> Result<(), ClusterError> {
+        self.delete(&format!("/networks/{id}")).await
+    }
+
+    pub(crate) async fn volume_names(self) -> Result<Vec<String>, ClusterError> {
+        let list: Value = self.get("/volumes").await?.unwrap_or_default();
+        let volumes = list["Volumes"].as_array().into_iter().flatten();
+        Ok(volumes
+            .filter_map(|volume| volume["Name"].as_str().map(str::to_owned))
+            .collect())
+    }
+
+    pub(crate) async fn volume(self, name: &str) -> Result<Option<Value>, ClusterError> {
+        self.get(&format!("/volumes/{}", encode(name))).await
+    }
+
+    pub(crate) async fn create_volume(self, body: &Value) -> Result<(), ClusterError> {
+        self.post("/volumes/create", body).await.map(drop)
+    }
+
+    pub(crate) async fn remove_volume(self, name: &str) -> Result<(), ClusterError> {
+        self.delete(&format!("/volumes/{}", encode(name))).await
+    }
+}

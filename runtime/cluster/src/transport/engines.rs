@@ -1,0 +1,209 @@
+//! Calls of the engine of any host: of this one by its socket, of the others by their entrances.
+
+use std::collections::HashMap;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use berth_wire::cluster::HostDocument;
+use bytes::Bytes;
+use http::Method;
+use http_body_util::Empty;
+use hyper::client::conn::http1::SendRequest;
+use serde_json::Value;
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::tls::PeerTransport;
+use crate::error::ClusterError;
+use crate::state::view::{View, host_port};
+use crate::transport::http::{BufferedResponse, ask, get, open};
+use crate::transport::tls::{CONNECT_TIMEOUT, Duplex, Purpose};
+
+/// Longest wait for the engine of this host, without which there is no answer at all.
+pub(crate) const LOCAL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Between two requests that keep a connection open: an engine closes one that has rested for 30 s.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
+/// For at least so long after its last client the cluster's socket stays connected with all hosts. All hosts connected with all others all the
+/// time would be a million connections for a thousand.
+const WARM: Duration = Duration::from_secs(3_600);
+/// The first client's own request goes ahead by this.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+/// For each host, by its id and its address, one connection that has answered a question and rests. A handshake costs more than
+/// a list does, and `docker ps` needs one with every host.
+#[derive(Debug, Default)]
+pub(crate) struct KeptConnections {
+    resting: Mutex<Resting>,
+    /// A client has come to the cluster's socket.
+    pub(crate) wanted: Notify,
+}
+
+type Resting = HashMap<(String, String), SendRequest<Empty<Bytes>>>;
+
+impl KeptConnections {
+    fn all(&self) -> MutexGuard<'_, Resting> {
+        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps a connection with each host that has its lease, while the cluster's socket is in use.
+pub(crate) async fn keep_warm(engines: Arc<Engines>) {
+    loop {
+        engines.kept.wanted.notified().await;
+        let until = Instant::now() + WARM;
+        sleep(HEAD_START).await;
+        // Further clients are noted meanwhile, so that the last one has its time at least.
+        while Instant::now() < until {
+            let next = Instant::now() + KEEP_ALIVE;
+            let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
+            for id in ids {
+                if engines.view.borrow().is_ready(&id) {
+                    // Whoever needs a host that does not answer hears of it then.
+                    drop(timeout(CONNECT_TIMEOUT, engines.get(&id, "/_ping", CONNECT_TIMEOUT)).await);
+                }
+            }
+            sleep_until(next).await;
+        }
+    }
+}
+
+/// The engines of all hosts.
+#[derive(Debug)]
+pub(crate) struct Engines {
+    /// This host's id.
+    pub(super) id: String,
+    /// The socket of this host's engine.
+    pub(crate) socket: PathBuf,
+    transport: Arc<PeerTransport>,
+    view: watch::Receiver<Arc<View>>,
+    pub(crate) kept: KeptConnections,
+}
+
+impl Engines {
+    pub(crate) fn new(
+        id: &str,
+        socket: PathBuf,
+        transport: Arc<PeerTransport>,
+        view: watch::Receiver<Arc<View>>,
+    ) -> Self {
+        Self {
+            id: id.to_owned(),
+            socket,
+            transport,
+            view,
+            kept: KeptConnections::default(),
+        }
+    }
+
+    /// A connection with the engine of a host.
+    pub(crate) async fn connect(&self, id: &str) -> Result<Box<dyn Duplex>, ClusterError> {
+        if id == self.id {
+            let engine = UnixStream::connect(&self.socket).await;
+            let engine =
+                engine.map_err(|error| ClusterError::internal("calling the engine of this host", &error))?;
+            return Ok(Box::new(engine));
+        }
+        let host = self.view.borrow().hosts.get(id).cloned();
+        let host = host.ok_or_else(|| ClusterError::unavailable("the host has left the cluster"))?;
+        let endpoint = host_port(&host.address, host.port);
+        let mut called = self.transport.call(&endpoint, Purpose::Engine).await;
+        if called
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+            && self.view.borrow().is_ready(id)
+        {
+            // It has its lease, and may only be busy.
+            called = self.transport.call(&endpoint, Purpose::Engine).await;
+        }
+        match called {
+            Ok(engine) => Ok(Box::new(engine)),
+            Err(error) => Err(ClusterError::unavailable(format!(
+                "{}: {error}",
+                self.silence(&host)
+            ))),
+        }
+    }
+
+    /// A host that does not answer, in words.
+    pub(crate) fn silence(&self, host: &HostDocument) -> String {
+        match self.view.borrow().silent_for(&host.id) {
+            Some(silent) => format!("{} silent for {} s", host.name, silent.as_secs()),
+            None => format!("{} does not answer", host.name),
+        }
+    }
+
+    /// Sends a request to the engine of a host, with a body unless that is null.
+    pub(crate) async fn send(
+        &self,
+        id: &str,
+        (method, target): (Method, &str),
+        body: &Value,
+        limit: Duration,
+    ) -> Result<BufferedResponse, ClusterError> {
+        let engine = self.connect(id).await?;
+        let body = if body.is_null() {
+            Bytes::new()
+        } else {
+            body.to_string().into()
+        };
+        let response = ask(engine, method, target, body, limit).await;
+        response.map_err(|error| {
+            ClusterError::unavailable(format!(
+                "no response from {}: {error}",
+                self.view.borrow().host_name(id)
+            ))
+        })
+    }
+
+    /// Asks the engine of a host; `limit` is for other hosts.
+    pub(crate) async fn get(
+        &self,
+        id: &str,
+        target: &str,
+        limit: Duration,
+    ) -> Result<BufferedResponse, ClusterError> {
+        let limit = if id == self.id { LOCAL_TIMEOUT } else { limit };
+        let key = {
+            let view = self.view.borrow();
+            let address = view.hosts.get(id).map(|host| host.address.clone());
+            // The connection with a lost host is as good as dead, and a new one says so sooner.
+            address
+                .filter(|_| id == self.id || view.is_ready(id))
+                .map(|address| (id.to_owned(), address))
+        };
+        let no_answer = |why: &dyn std::fmt::Display| {
+            ClusterError::unavailable(format!(
+                "{} does not answer: {why}",
+                self.view.borrow().host_name(id)
+            ))
+        };
+        let mut kept = key.as_ref().and_then(|key| self.kept.all().remove(key));
+        loop {
+            let is_new = kept.is_none();
+            let mut sender = match kept.take() {
+                Some(sender) => sender,
+                None => open(self.connect(id).await?)
+                    .await
+                    .map_err(|error| no_answer(&error))?,
+            };
+            match timeout(limit, get(&mut sender, target))
+                .await
+                .map_err(|late| no_answer(&late))?
+            {
+                Ok(response) => {
+                    let mut all = self.kept.all();
+                    all.retain(|_, sender| !sender.is_closed());
+                    all.extend(key.map(|key| (key, sender)));
+                    return Ok(response);
+                }
+                Err(error) if is_new => return Err(no_answer(&error)),
+                // The other side has closed it while it rested.
+                Err(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! One request of HTTP over a connection that is there, and its whole answer.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Empty, Full, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::error::ClusterError;
+use crate::transport::tls::Duplex;
+
+/// The longest answer: a list of some ten thousand containers.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+/// A whole answer.
+#[derive(Debug, Clone)]
+pub(crate) struct BufferedResponse {
+    pub(crate) status: StatusCode,
+    pub(crate) body: Bytes,
+}
+
+impl BufferedResponse {
+    /// Its document.
+    pub(crate) fn document<T: DeserializeOwned>(&self) -> io::Result<T> {
+        serde_json::from_slice(&self.body).map_err(io::Error::other)
+    }
+
+    /// Itself, or the engine's refusal in its own words.
+    pub(crate) fn success(self) -> Result<Self, ClusterError> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        let document: Value = self.document().unwrap_or_default();
+        let message = document["message"].as_str().map(str::to_owned);
+        Err(ClusterError::Upstream(
+            self.status,
+            message.unwrap_or_else(|| String::from_utf8_lossy(&self.body).trim().to_owned()),
+        ))
+    }
+
+    /// The same for an answer that tells of progress: its last line is the failure, if there is one.
+    pub(crate) fn finished(self) -> Result<(), ClusterError> {
+        let body = self.success()?.body;
+        let text = String::from_utf8_lossy(&body);
+        let last: Value =
+            serde_json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
+        last["error"]
+            .as_str()
+            .map_or(Ok(()), |error| Err(ClusterError::unavailable(error)))
+    }
+}
+
+/// A text as a part of a path or a value of a query.
+pub(crate) fn encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// The path of an image, whose name may have several parts.
+pub(crate) fn image_path(image: &str, action: &str) -> String {
+    let parts: Vec<String> = image.split('/').map(encode).collect();
+    format!("/images/{}/{action}", parts.join("/"))
+}
+
+/// Asks, and waits for the answer so long at most.
+pub(crate) async fn ask(
+    stream: impl Duplex + 'static,
+    method: Method,
+    target: &str,
+    body: Bytes,
+    limit: Duration,
+) -> io::Result<BufferedResponse> {
+    let request = Request::builder()
+        .method(method)
+        .uri(target)
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(Full::new(body));
+    send(stream, request.map_err(io::Error::other)?, limit).await
+}
+
+/// The same for a request that is there already.
+pub(crate) async fn send(
+    stream: impl Duplex + 'static,
+    mut request: Request<Full<Bytes>>,
+    limit: Duration,
+) -> io::Result<BufferedResponse> {
+    let headers = request.headers_mut();
+    headers.insert(header::HOST, HeaderValue::from_static("berth"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let asking = async { whole(begin(stream, request).await?).await };
+    let slow = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    timeout(limit, asking).await.map_err(|_| slow())?
+}
+
+/// Sends a request and reads the head of its answer. The connection goes on beside it for as long as somebody reads.
+async fn begin<B>(stream: impl Duplex + 'static, request: Request<B>) -> io::Result<Response<Incoming>>
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+{
+    let mut sender = open(stream).await?;
+    sender.send_request(request).await.map_err(io::Error::other)
+}
+
+/// Asks for a document on a connection that takes further requests afterwards.
+pub(crate) async fn get(
+    sender: &mut SendRequest<Empty<Bytes>>,
+    target: &str,
+) -> io::Result<BufferedResponse> {
+    let request = Request::builder()
+        .uri(target)
+        .header(header::HOST, "berth")
+        .body(Empty::new());
+    let request = request.map_err(io::Error::other)?;
+    sender.ready().await.map_err(io::Error::other)?;
+    whole(sender.send_request(request).await.map_err(io::Error::other)?).await
+}
+
+/// Speaks HTTP on a connection.
+pub(crate) async fn open<B>(stream: impl Duplex + 'static) -> io::Result<SendRequest<B>>
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+{
+    let handshake = http1::handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = handshake.map_err(io::Error::other)?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::trace!(%error, "a request to an engine was cut short");
+        }
+    });
+    Ok(sender)
+}
+
+/// Gets something from one engine, and gives it to another one while it comes.
+pub(crate) async fn hand_over(
+    source: impl Duplex + 'static,
+    from: &str,
+    target: impl Duplex + 'static,
+    to: &str,
+) -> io::Result<BufferedResponse> {
+    let request = |method, uri: &str| {
+        Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(header::HOST, "berth")
+            .header(header::CONNECTION, "close")
+    };
+    let getting = request(Method::GET, from).body(Empty::new());
+    let got = begin(source, getting.map_err(io::Error::other)?).await?;
+    if !got.status().is_success() {
+        return whole(got).await;
+    }
+    let giving = request(Method::POST, to).header(header::CONTENT_TYPE, "application/x-tar");
+    let giving = giving.body(got.into_body()).map_err(io::Error::other)?;
+    whole(begin(target, giving).await?).await
+}
+
+async fn whole(response: Response<Incoming>) -> io::Result<BufferedResponse> {
+    let status = response.status();
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+        .collect()
+        .await;
+    let body = body.map_err(io::Error::other)?.to_bytes();
+    Ok(BufferedResponse { status, body })
+}
+
+/// Sends a document to another host and reads the one that it answers with. What it refuses is told in its own words.
+pub(crate) async fn post_json<T: DeserializeOwned>(
+    stream: impl Duplex + 'static,
+    target: &str,
+    document: &impl Serialize,
+    limit: Duration,
+) -> Result<T, ClusterError> {
+    let body = serde_json::to_vec(document).unwrap_or_default();
+    let failed = |error: io::Error| ClusterError::internal("asking another host of the cluster", &error);
+    let response = ask(stream, Method::POST, target, body.into(), limit)
+        .await
+        .map_err(failed)?;
+    if !response.status.is_success() {
+        return Err(ClusterError::Upstream(
+            response.status,
+            String::from_utf8_lossy(&response.body).trim().to_owned(),
+        ));
+    }
+    response.document().map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::image_path;
+
+    #[test]
+    fn names_of_several_parts_keep_them() {
+        assert_eq!(image_path("a/b:1", "json"), "/images/a/b%3A1/json");
+    }
+}

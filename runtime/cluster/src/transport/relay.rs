@@ -1,0 +1,206 @@
+//! The keys API on a gateway: each connection is forwarded to a member of the store.
+//!
+//! The gateway uses one member at a time. Its own lease renewals go the same way, so they show within one heartbeat that this member
+//! is cut off or silent. Then all members are probed, and if another one is in a better state, the connections to the old one are
+//! closed: their clients connect again.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Method;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::error::ClusterError;
+use crate::identity::random_id;
+use crate::transport::http::ask;
+use crate::transport::tls::{PeerTransport, Purpose, probe_closely, probe_silence};
+
+/// How long a member may take to report its health.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the addresses may still belong to the store that has just ended.
+const HELD: Duration = Duration::from_secs(5);
+/// Pause after a failed accept or bind.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Serves until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Relay {
+    tasks: JoinSet<()>,
+}
+
+/// The members that a gateway can use.
+#[derive(Debug)]
+pub(crate) struct Upstreams {
+    transport: Arc<PeerTransport>,
+    /// `HOST:PORT` of hosts with a member.
+    pub(crate) members: watch::Sender<Vec<String>>,
+    /// The one in use; empty before the first connection.
+    current: watch::Sender<String>,
+    /// Gateways begin with different members, which share the load.
+    offset: usize,
+    /// Notified when a request to the store has failed or is slow.
+    pub(crate) suspected: Notify,
+}
+
+/// The state of a member, the best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Healthy,
+    Reachable,
+    Unreachable,
+}
+
+impl Relay {
+    /// Listens on the addresses.
+    pub(crate) async fn start(
+        addresses: &[SocketAddr],
+        upstreams: &Arc<Upstreams>,
+    ) -> Result<Self, ClusterError> {
+        let mut listeners = Vec::new();
+        for address in addresses {
+            let failed = |error| ClusterError::internal(&format!("listening on {address}"), &error);
+            listeners.push(bind(*address).await.map_err(failed)?);
+        }
+        Ok(Self::serve(listeners, upstreams))
+    }
+
+    pub(crate) fn serve(listeners: Vec<TcpListener>, upstreams: &Arc<Upstreams>) -> Self {
+        let mut tasks = JoinSet::new();
+        for listener in listeners {
+            tasks.spawn(accept(listener, Arc::clone(upstreams)));
+        }
+        tasks.spawn(Arc::clone(upstreams).supervise());
+        Self { tasks }
+    }
+
+    /// Returns when the addresses are free. A relay that is only dropped gives them up a moment later.
+    pub(crate) async fn stop(mut self) {
+        self.tasks.shutdown().await;
+    }
+}
+
+/// Takes an address that another part of this process may still hold.
+pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let begun = Instant::now();
+    loop {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && begun.elapsed() < HELD => {
+                sleep(RETRY_INTERVAL).await;
+            }
+            bound => return bound,
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
+    // They end with the relay.
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        match listener.accept().await {
+            Ok((client, _)) => {
+                let upstreams = Arc::clone(&upstreams);
+                connections.spawn(async move {
+                    if let Err(error) = upstreams.forward(client).await {
+                        tracing::debug!(%error, "a connection to the cluster's store ended");
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::debug!(%error, "a connection was not taken");
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+impl Upstreams {
+    pub(crate) fn new(transport: Arc<PeerTransport>, members: Vec<String>) -> Result<Self, ClusterError> {
+        Ok(Self {
+            transport,
+            members: watch::Sender::new(members),
+            current: watch::Sender::default(),
+            offset: random_id()?.bytes().map(usize::from).sum(),
+            suspected: Notify::new(),
+        })
+    }
+
+    /// All members in the order in which they are tried: the current one first.
+    fn candidates(&self) -> Vec<String> {
+        let mut members = self.members.borrow().clone();
+        let current = members
+            .iter()
+            .position(|member| *member == *self.current.borrow());
+        let first = current.or(self.offset.checked_rem(members.len()));
+        members.rotate_left(first.unwrap_or(0));
+        members
+    }
+
+    async fn forward(&self, mut client: TcpStream) -> io::Result<()> {
+        client.set_nodelay(true)?;
+        probe_silence(&client)?;
+        let mut last = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
+        let mut current = self.current.subscribe();
+        for address in self.candidates() {
+            let mut member = match self.transport.call(&address, Purpose::Store).await {
+                Ok(member) => member,
+                Err(error) => {
+                    self.suspected.notify_one();
+                    last = error;
+                    continue;
+                }
+            };
+            probe_closely(member.get_ref().0)?;
+            // The first choice closes no connection.
+            self.current.send_if_modified(|current| {
+                if current.is_empty() {
+                    current.clone_from(&address);
+                }
+                false
+            });
+            let replaced = async { while current.changed().await.is_ok() && *current.borrow() == address {} };
+            return tokio::select! {
+                copied = copy_bidirectional(&mut client, &mut member) => copied.map(drop),
+                () = replaced => Ok(()),
+            };
+        }
+        Err(last)
+    }
+
+    /// Switches to the best member whenever the current one is suspected.
+    async fn supervise(self: Arc<Self>) {
+        loop {
+            self.suspected.notified().await;
+            let mut probes = JoinSet::new();
+            for (order, address) in self.candidates().into_iter().enumerate() {
+                let upstreams = Arc::clone(&self);
+                probes.spawn(async move { (upstreams.health(&address).await, order, address) });
+            }
+            let best = probes.join_all().await.into_iter().min();
+            if let Some((Health::Healthy | Health::Reachable, _, address)) = best
+                && address != *self.current.borrow()
+            {
+                tracing::info!(member = address, "the gateway uses another member of the store");
+                self.current.send_replace(address);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn health(&self, address: &str) -> Health {
+        let Ok(member) = self.transport.call(address, Purpose::Store).await else {
+            return Health::Unreachable;
+        };
+        match ask(member, Method::GET, "/health", Bytes::new(), HEALTH_TIMEOUT).await {
+            Ok(response) if response.status.is_success() => Health::Healthy,
+            Ok(_) | Err(_) => Health::Reachable,
+        }
+    }
+}
