@@ -281,3 +281,25 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
     let mut process = start(&["--proxy", "sometimes"]);
     assert_eq!(process.wait(LIMIT).code(), Some(2), "{}", process.output());
 }
+
+#[test]
+fn a_gateway_and_its_open_watches_leave_a_member_that_is_silent() {
+    let scratch = Scratch::new();
+    let cluster = Cluster::start(&berth(), &scratch, 3, &QUICK);
+    cluster.wait_all();
+    let (_gateway, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
+    until("all members", LIMIT, || (endpoints(at)?.len() == 3).then_some(()));
+    let name =
+        |at: SocketAddr| request(at, "GET", "/v2/stats/self", &[], b"").unwrap().json()["name"].clone();
+    let mut watch = Stream::open(at, "/v2/keys/never?wait=true");
+    let used = (0..3)
+        .find(|member| name(cluster.client(*member)) == name(at))
+        .unwrap();
+    cluster.pause(used);
+    assert_eq!(watch.chunk(), None);
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    until("a write through another member", LIMIT, || {
+        let response = request(at, "PUT", "/v2/keys/after", &form, b"value=x").ok()?;
+        (response.status < 300).then_some(())
+    });
+}

@@ -7,15 +7,20 @@ mod commands;
 mod copied_disk;
 mod failing_over;
 mod gateways;
+mod handover;
 mod leaving;
 mod losing;
 mod machines;
 mod moving;
 mod names;
+mod outages;
 mod placing;
+mod processes;
+mod random;
 mod renewing;
 mod setup;
 mod singles;
+mod socket;
 mod status;
 mod upgrading;
 mod view;
@@ -119,6 +124,37 @@ fn door(hosts: &Hosts, at: u8) -> DockerCli {
 fn sleeper(docker: &DockerCli, name: &str, flags: &str) -> Finished {
     let words = format!("run -d --stop-signal KILL --name {name} {flags} app sleep 10000");
     docker.run(&words.split_whitespace().collect::<Vec<_>>())
+}
+
+/// Runs `work` while only one host takes containers. A soft constraint would not be certain on a busy machine.
+fn only_on<T>(hosts: &Hosts, at: u8, work: impl FnOnce() -> T) -> T {
+    let others = (0..u8::try_from(listed(hosts, at).len()).unwrap()).filter(|other| *other != at);
+    let set = |availability: &str| {
+        for other in others.clone() {
+            door(hosts, at).ok(&[
+                "node",
+                "update",
+                "--availability",
+                availability,
+                &format!("host{other}"),
+            ]);
+        }
+    };
+    set("pause");
+    let result = work();
+    set("active");
+    result
+}
+
+/// Runs `berth` on a host, against the cluster socket.
+fn at_cluster(hosts: &Hosts, at: u8, arguments: &[&str]) -> Finished {
+    let socket = format!("unix://{}", hosts.path(at, "cluster.sock").display());
+    let mut command = hosts
+        .binary()
+        .command(&[&["--host", &socket], arguments].concat());
+    hosts
+        .lan
+        .on(at, || berth_harness::run(&mut command, 2 * PATIENCE))
 }
 
 /// The number of the host of a container.

@@ -11,13 +11,16 @@ use serde_json::Value;
 use crate::{PATIENCE, berth, expect_voters, host_of, keys, listed, put, registered, sleeper};
 
 /// The first commit that has `berth up`.
-const FIRST: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
+pub(crate) const FIRST: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
 
-/// Builds that commit from the history of this checkout, once.
-pub(crate) fn first_build() -> Berth {
+/// The release.
+pub(crate) const RELEASED: &str = "d13e35b";
+
+/// Builds a commit from the history of this checkout, once.
+pub(crate) fn build_of(commit: &str) -> Berth {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("target/older")
-        .join(&FIRST[..7]);
+        .join(&commit[..7]);
     let program = folder.join("target/debug/berth");
     if !program.exists() {
         let script = r#"mkdir -p "$1"; git archive "$2" | tar -xm -C "$1"; cd "$1"
@@ -25,7 +28,7 @@ pub(crate) fn first_build() -> Berth {
         let mut build = Command::new("bash");
         build.args(["-eo", "pipefail", "-c", script, "bash"]).arg(&folder);
         build
-            .args([FIRST, env!("CARGO")])
+            .args([commit, env!("CARGO")])
             .current_dir(env!("CARGO_MANIFEST_DIR"));
         run(&mut build, Duration::from_secs(3_600)).ok();
     }
@@ -105,7 +108,7 @@ fn registrations(hosts: &Hosts, at: u8) -> Vec<String> {
 fn hosts_are_upgraded_under_load() {
     need_root();
     let count: u8 = rounds(3, 5);
-    let mut hosts = Hosts::start(&if full() { first_build() } else { berth() }, count);
+    let mut hosts = Hosts::start(&if full() { build_of(FIRST) } else { berth() }, count);
     hosts.join_all();
     expect_voters(&hosts, 3);
     for at in 0..count {
@@ -155,4 +158,52 @@ fn hosts_are_upgraded_under_load() {
     sleeper(&docker, "new", &format!("-e constraint:node==host{last}")).ok();
     assert_eq!(host_of(&docker, "new"), last);
     assert_eq!((runs(&hosts), registrations(&hosts, 0)), before);
+}
+
+#[test]
+fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
+    if !full() {
+        return berth_harness::skip("clusters of the released version, without BERTH_TEST_FULL=1");
+    }
+    need_root();
+    for count in [1, 2, 5] {
+        let mut hosts = Hosts::start(&build_of(RELEASED), count);
+        hosts.join_all();
+        expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+        for at in 0..count {
+            let run = || {
+                sleeper(
+                    &crate::door(&hosts, at),
+                    &format!("web{at}"),
+                    "--restart always -p 8080:80",
+                )
+            };
+            crate::only_on(&hosts, at, run).ok();
+        }
+        let cgroups = crate::processes::cgroups(&hosts, count);
+        let before = crate::processes::sleepers(&cgroups);
+        assert_eq!(before.len(), usize::from(count));
+        hosts.install(&berth());
+        for at in 0..count {
+            assert!(hosts.process(at).stop().success());
+            hosts.begin(at, &format!("host{at}"));
+            put(&hosts, at, "upgraded", &at.to_string());
+            // Old and new hosts place containers together.
+            for asked in [0, count - 1] {
+                until("a container", PATIENCE, || {
+                    (crate::door(&hosts, asked)
+                        .run(&["run", "--rm", "app", "true"])
+                        .code
+                        == 0)
+                        .then_some(())
+                });
+            }
+        }
+        assert_eq!(crate::processes::sleepers(&cgroups), before);
+        if count > 1 {
+            crate::door(&hosts, 0).ok(&["rm", "-f", "web0"]);
+            hosts.berth(0, &["drain", "host1"]).ok();
+            assert_eq!(host_of(&crate::door(&hosts, 0), "web1"), 0);
+        }
+    }
 }

@@ -164,7 +164,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ),
     ("clap", &["berth"]),
     ("anyhow", &["berth", "berth-discovery", "xtask", "berth-bench"]),
-    ("axum", &["berth-node", "berth-docker-api"]),
+    ("axum", &["berth-node", "berth-docker-api", "berth-cluster"]),
 ];
 
 /// The pure crates: each has a `clippy.toml` of its own with the bans.

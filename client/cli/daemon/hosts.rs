@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_cluster::{Advertised, Api, Cluster, ClusterSettings, StoreHalf, StoreRole};
 use berth_docker_api::{ApiConfig, Hosts, HostsAnswer};
-use berth_engine::{StartGate, Verdict};
+use berth_engine::{FetchedImage, ImageSource, StartGate, Verdict};
 use berth_node::{HostPage, HostPages};
 use berth_sdk::EtcdClient;
 use tokio::sync::watch;
@@ -155,6 +155,10 @@ impl StartGate for Gate {
         self.0.hold(id).map(|verdict| Box::pin(verdict) as Verdict)
     }
 
+    fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
+        self.0.resumes(id, was_interrupted, has_policy)
+    }
+
     fn passed(&self, id: &str) {
         self.0.passed(id);
     }
@@ -186,7 +190,20 @@ impl Hosts for ClusterApi {
         Box::pin(async move { task.await.ok()? })
     }
 
+    fn image_source(&self) -> Arc<dyn ImageSource> {
+        Arc::new(ClusterImages(Arc::clone(&self.0)))
+    }
+
     fn own_id(&self) -> Option<String> {
         self.0.host_id()
+    }
+}
+
+#[derive(Debug)]
+struct ClusterImages(Arc<Cluster>);
+
+impl ImageSource for ClusterImages {
+    fn fetch<'a>(&'a self, name: &'a str) -> FetchedImage<'a> {
+        Box::pin(async move { self.0.fetch_image(name).await.map_err(|error| error.to_string()) })
     }
 }

@@ -27,9 +27,15 @@ pub(crate) fn ready() {
     }
 }
 
+/// How an init system other than systemd announces a shutdown.
+const SHUTDOWN_MARKER: &str = "/run/berth-shutdown";
+
 /// Whether the host is going down, or starts again: then nothing that runs on would be left, and containers are to be stopped
 /// in time.
 pub(crate) fn host_ends() -> bool {
+    if Path::new(SHUTDOWN_MARKER).exists() {
+        return true;
+    }
     if !Path::new(MANAGER).exists() {
         return false;
     }

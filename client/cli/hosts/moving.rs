@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_sdk::EngineClient;
-use berth_wire::cluster::{Availability, HostRow, MoveRow, PlacementRow, SettingsChange};
+use berth_wire::cluster::{Availability, HostRow, LEFT_DATA, MoveRow, PlacementRow, SettingsChange};
 use tokio::time::sleep;
 
 use crate::args::{DrainArgs, Global, Output, RebalanceArgs};
@@ -14,9 +14,9 @@ use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{confirms, note, print, print_line};
 
 /// How often the commands ask how far the moves are.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Looks until a host has told which containers it still has.
-const LAST_LOOKS: usize = 30;
+const FINAL_POLLS: usize = 30;
 
 pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
     let engine = client(global)?;
@@ -37,9 +37,24 @@ pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
         ));
         return Ok(0);
     }
+    let moved = follow_drain(&engine, &name, before).await?;
+    let code = what_is_left(&engine, &name).await?;
+    let mut rows = engine.placements(None).await?;
+    rows.retain(|row| moved.contains(&row.id) && !row.waits.is_empty());
+    for row in &rows {
+        note(&format!("{} {}", row.name, row.waits));
+    }
+    Ok(if rows.is_empty() { code } else { FAILED })
+}
+
+/// Reports each container of a drained host when it has moved or stays. Returns the ids of those that moved.
+async fn follow_drain(
+    engine: &EngineClient,
+    name: &str,
+    mut all: Vec<PlacementRow>,
+) -> Result<Vec<String>, Failure> {
     let mut open: BTreeMap<String, Progress> = BTreeMap::new();
-    let mut all = before;
-    let mut done = Vec::new();
+    let (mut done, mut moved) = (Vec::new(), Vec::new());
     loop {
         for row in all
             .iter()
@@ -48,25 +63,36 @@ pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
             open.entry(row.id.clone()).or_default();
         }
         if open.is_empty() {
-            break;
+            return Ok(moved);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         all = engine.placements(None).await?;
-        let is_silent = host(&engine, &name).await?.silent.is_some();
+        let drained = host(engine, name).await?;
+        if drained.settings.availability != Availability::Drain {
+            return Err(Failure::usage(format!("{name} is no longer drained")));
+        }
         for (id, mut progress) in std::mem::take(&mut open) {
             let Some(row) = all.iter().find(|row| row.id == id) else {
                 continue;
             };
-            let stays = [&row.stays, if is_silent { &row.waits } else { &row.stays }]
-                .into_iter()
-                .find(|why| !why.is_empty());
+            let stays = [
+                &row.stays,
+                if drained.silent.is_some() {
+                    &row.waits
+                } else {
+                    &row.stays
+                },
+            ]
+            .into_iter()
+            .find(|why| !why.is_empty());
             match stays.filter(|_| row.host == name) {
                 Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
                 None if row.host != name && row.is_settled => {
-                    print_line(&format!("{} moved to {}", row.name, row.host))?
+                    print_line(&format!("{} moved to {}{}", row.name, row.host, left_data(row)))?;
+                    moved.push(id.clone());
                 }
                 None => {
-                    progress.tell(row);
+                    progress.report(row);
                     open.insert(id, progress);
                     continue;
                 }
@@ -74,13 +100,18 @@ pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
             done.push(id);
         }
     }
-    what_is_left(&engine, &name).await
+}
+
+/// The end of a line about a move that has left anonymous volumes behind.
+fn left_data(row: &PlacementRow) -> String {
+    let reason = row.reasons.iter().find(|reason| reason.starts_with(LEFT_DATA));
+    reason.map(|reason| format!("; {reason}")).unwrap_or_default()
 }
 
 /// Says whether containers still run on a drained host.
 async fn what_is_left(engine: &EngineClient, name: &str) -> Outcome {
     let mut running = 0;
-    for _ in 0..LAST_LOOKS {
+    for _ in 0..FINAL_POLLS {
         running = host(engine, name).await?.running;
         if running == 0 {
             note(&format!(
@@ -88,7 +119,7 @@ async fn what_is_left(engine: &EngineClient, name: &str) -> Outcome {
             ));
             return Ok(0);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     note(&format!(
         "{name} is drained, with {running} running that cannot move or belong to its own socket: berth -H cluster ps --filter node={name}"
@@ -112,7 +143,7 @@ async fn host(engine: &EngineClient, reference: &str) -> Result<HostRow, Failure
 struct Progress(String);
 
 impl Progress {
-    fn tell(&mut self, row: &PlacementRow) {
+    fn report(&mut self, row: &PlacementRow) {
         if !row.waits.is_empty() && self.0 != row.waits {
             note(&format!("{} {}", row.name, row.waits));
             self.0.clone_from(&row.waits);
@@ -154,20 +185,22 @@ async fn carry_out(engine: &EngineClient, wanted: &MoveRow) -> Result<bool, Fail
         let mut rows = engine.placements(None).await?;
         rows.retain(|row| wanted.names.contains(&row.name));
         match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
-            Ok(row) => progress.tell(row),
+            Ok(row) => progress.report(row),
             Err(Some(row)) if row.host == wanted.from => {
                 note(&format!(
-                    "{names} stayed on {}, since the cluster has changed: run berth rebalance again",
-                    row.host
+                    "{names} stayed on {}, since the cluster has changed or the move has failed: see berth why {}",
+                    row.host, row.name
                 ));
                 return Ok(false);
             }
             Err(row) => {
                 row.into_iter()
-                    .for_each(|row| note(&format!("{names} moved to {}", row.host)));
-                return Ok(true);
+                    .for_each(|row| note(&format!("{names} moved to {}{}", row.host, left_data(row))));
+                let troubled = rows.iter().find(|row| !row.waits.is_empty());
+                troubled.into_iter().for_each(|row| progress.report(row));
+                return Ok(troubled.is_none());
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -15,6 +15,9 @@ pub const SOCKET: &str = "cluster.sock";
 /// The header by which a host shows the store that it is one.
 pub const HOSTS_KEY: &str = "berth-hosts-key";
 
+/// The beginning of the reason in a [`PlacementRow`] that names the anonymous volumes which a move has left behind.
+pub const LEFT_DATA: &str = "the data of its anonymous volume";
+
 /// The version of these documents.
 pub const FORMAT: u32 = 1;
 

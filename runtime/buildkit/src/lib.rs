@@ -18,7 +18,7 @@ mod tunnel;
 
 use std::sync::Arc;
 
-use berth_engine::{BuildRequest, EngineHandle, TransferPlaces};
+use berth_engine::{BuildRequest, EngineHandle, ImageSource, TransferPlaces};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -87,8 +87,12 @@ impl BuildKit {
     }
 
     /// Answers the calls of one connection until it ends; its builds end with it.
-    pub async fn serve(&self, connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-        let own = Arc::new(Connection::new(Arc::clone(&self.0)));
+    pub async fn serve(
+        &self,
+        connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        image_source: Option<Arc<dyn ImageSource>>,
+    ) {
+        let own = Arc::new(Connection::new(Arc::clone(&self.0), image_source));
         let answer = service_fn(move |request| services::answer(Arc::clone(&own), request));
         let served = http2::Builder::new(TokioExecutor::new())
             .max_concurrent_streams(MAX_CALLS)

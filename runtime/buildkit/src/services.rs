@@ -48,6 +48,7 @@ const MAX_JOBS: usize = 1024;
 pub(crate) struct Connection {
     shared: Arc<Shared>,
     jobs: Mutex<BTreeMap<String, Arc<Job>>>,
+    image_source: Option<Arc<dyn berth_engine::ImageSource>>,
 }
 
 /// Answers one call.
@@ -157,8 +158,14 @@ impl Drop for Begun<'_> {
 }
 
 impl Connection {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    fn with_source(&self, mut wish: crate::frontend::Wish) -> crate::frontend::Wish {
+        wish.request.image_source.clone_from(&self.image_source);
+        wish
+    }
+
+    pub(crate) fn new(shared: Arc<Shared>, image_source: Option<Arc<dyn berth_engine::ImageSource>>) -> Self {
         Self {
+            image_source,
             shared,
             jobs: Mutex::new(BTreeMap::new()),
         }
@@ -222,7 +229,12 @@ impl Connection {
             begun.job.steered(plan.clone()).await?
         } else {
             let wish = frontend::read(&request.options, &plan.names, &BTreeMap::new())?;
-            Some(begun.job.build(&self.shared, &plan.session, wish).await?)
+            Some(
+                begun
+                    .job
+                    .build(&self.shared, &plan.session, self.with_source(wish))
+                    .await?,
+            )
         };
         if let Some(id) = &image {
             begun.job.put_out(&self.shared, &plan, (id, &before)).await?;
@@ -316,7 +328,8 @@ impl Connection {
         let plan = job.plan().await?;
         let built = async {
             let wish = frontend::read(&request.options, &plan.names, &images_of(&request.inputs)?)?;
-            job.build(&self.shared, &plan.session, wish).await
+            job.build(&self.shared, &plan.session, self.with_source(wish))
+                .await
         };
         let id = built.await.inspect_err(|status| job.fail(status))?;
         Ok(gateway::SolveResponse {

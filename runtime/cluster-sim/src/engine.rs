@@ -35,8 +35,8 @@ impl World {
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
             // An eviction is confirmed when the announcer has taken the copy out, and not before.
-            let is_early = matches!(step, Step::Write(_))
-                && state.eviction(agent.host, id).is_some()
+            let is_confirmation = matches!(step, Step::Write(_)) && state.eviction(agent.host, id).is_some();
+            let is_early = (is_confirmation || matches!(step, Step::Release(_)))
                 && registered.is_some_and(|ids| ids.contains(id));
             !process.tasks.contains_key(id) && !is_early
         });
@@ -51,7 +51,7 @@ impl World {
     }
 
     fn begin(&mut self, host: usize, id: &str, step: Step) -> Option<Step> {
-        if let Step::Write(transaction) = step {
+        if let Step::Write(transaction) | Step::Release(transaction) = step {
             self.write(host, Purpose::Agent(id.to_owned()), transaction);
             return None;
         }
@@ -59,7 +59,8 @@ impl World {
         self.check_step(host, id, &step);
         let mut delay = match step {
             Step::Fetch | Step::Prefetch(_) => self.rng.u64(50..600),
-            Step::Write(_) | Step::Create | Step::Start | Step::Remove => self.rng.u64(5..80),
+            Step::Write(_) | Step::Release(_) | Step::Fail(_) | Step::Adopt => 1,
+            Step::Create | Step::Start | Step::Stop | Step::Remove => self.rng.u64(5..80),
         };
         if self.fails(self.conditions.flaky) {
             delay += self.span(1..10_000);
@@ -92,7 +93,23 @@ impl World {
         let works = self.now >= self.hosts[host].broken_until && !self.fails(self.conditions.failing);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
-            Step::Write(_) => true,
+            Step::Write(_) | Step::Release(_) => true,
+            Step::Fail(failure) => {
+                return drop(
+                    self.hosts[host]
+                        .local
+                        .failures
+                        .insert(id.to_owned(), failure.clone()),
+                );
+            }
+            Step::Adopt => {
+                let instance = self.hosts[host].local.instances.get_mut(id);
+                return instance.into_iter().for_each(|instance| instance.staged = None);
+            }
+            Step::Stop => {
+                self.stop(host, id);
+                true
+            }
             Step::Fetch | Step::Prefetch(_) => works && self.fetch(host, image),
             Step::Create => works && self.fetch(host, image) && self.create(host, id, container),
             Step::Start => works && self.start(host, id),
@@ -102,6 +119,16 @@ impl World {
                 true
             }
         };
+        if let Some(placement) = container
+            .placement
+            .as_ref()
+            .filter(|_| is_done && matches!(step, Step::Start | Step::Stop))
+        {
+            self.hosts[host]
+                .local
+                .completed
+                .insert(id.to_owned(), placement.index);
+        }
         let has_failed = !is_done && !matches!(step, Step::Prefetch(_));
         if let Some(placement) = container.placement.as_ref().filter(|_| has_failed) {
             self.record("steps failed", format_args!("h{host} {id} {step:?}"));
@@ -109,6 +136,7 @@ impl World {
                 placement: placement.index,
                 status: if self.percent(20) { 400 } else { 500 },
                 message: "the engine fails".to_owned(),
+                is_soft: false,
             };
             self.hosts[host].local.failures.insert(id.to_owned(), failure);
         }
@@ -152,6 +180,7 @@ impl World {
             generation: placement.generation,
             request: Arc::clone(&request.value),
             observed: Some(observed),
+            staged: container.is_handing_over().then_some(placement.index),
         };
         self.judge(self.check_create(host, id, &request.name));
         self.hosts[host].local.instances.insert(id.to_owned(), instance);

@@ -134,7 +134,12 @@ impl World {
             return;
         }
         let state = &machine.process.as_ref().expect("a process").state;
-        let is_evicted = state.eviction(&machine.document.id, id).is_some();
+        let is_staged = machine
+            .local
+            .instances
+            .get(id)
+            .is_some_and(|instance| instance.staged.is_some() && machine.local.failures.contains_key(id));
+        let is_evicted = is_staged || state.eviction(&machine.document.id, id).is_some();
         // After a restored backup a copy also gives way to a later one that has run.
         let later = state
             .containers
@@ -238,14 +243,16 @@ impl World {
 
     fn see_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
         let old = &before.containers[id];
-        if !self.is_restored() {
+        if !self.is_restored() && !old.is_handing_over() {
             self.judge(self.check_fit(before, id, new));
         }
         let (Some(from), Some(to)) = (old.host(), new.host()) else {
             return self.count("placements");
         };
         if old.observed().is_some() {
-            let what = if new.is_taken() {
+            let what = if old.is_handing_over() {
+                "aborted hand-overs"
+            } else if new.is_taken() {
                 "returns"
             } else if before.is_lost(from) {
                 "fail-overs"
@@ -288,8 +295,12 @@ impl World {
             // A client's removal and the announcer's word of it cross.
             let is_removed =
                 self.expectations[id].may_be_gone && !self.hosts[number_of(host)].running.contains(id);
+            let is_old = state
+                .containers
+                .get(id)
+                .is_some_and(|one| one.is_handing_over() && one.holder() == Some(host));
             require(
-                is_placed || is_removed || state.eviction(host, id).is_some(),
+                is_placed || is_old || is_removed || state.eviction(host, id).is_some(),
                 1,
                 || format!("{id} is registered by {host}, and its place is {placement:?}"),
             )

@@ -192,11 +192,11 @@ fn concerned<'a>(state: &'a State, path: &'a str) -> impl Iterator<Item = &'a st
     let containers = parts.clone().filter_map(|id| state.containers.get(id));
     let hosts = containers.flat_map(|one| {
         let standby = one.plan.as_ref().map(|plan| plan.standby.as_str());
-        [one.host(), standby].into_iter().flatten()
+        [one.host(), one.holder(), standby].into_iter().flatten()
     });
     let scheduler = state.scheduler.as_ref().map(|role| role.host.as_str());
     parts
         .chain(hosts)
         .chain(scheduler)
-        .filter(|host| host.starts_with('h'))
+        .filter(|host| host.starts_with('h') && *host != "handover")
 }

@@ -84,6 +84,7 @@ impl World {
         }
         let lease = lease_value(number);
         machine.local.failures.clear();
+        machine.local.completed.clear();
         machine
             .local
             .instances

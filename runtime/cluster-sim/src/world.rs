@@ -115,6 +115,9 @@ impl World {
         } else {
             rng.usize(3..=12)
         };
+        // In a third of the runs the hosts are of a version without handovers.
+        let fact =
+            (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_FACT.to_owned(), "1".to_owned()));
         let hosts = (0..count).map(|number| Host {
             document: HostDocument {
                 id: format!("h{number}"),
@@ -124,6 +127,7 @@ impl World {
                 is_member: number < 3,
                 labels: [("disk".to_owned(), ["ssd", "hdd"][rng.usize(..2)].to_owned())].into(),
                 takes_containers: true,
+                facts: fact.clone().into_iter().collect(),
                 ..HostDocument::default()
             },
             own_memory: rng.u64(..2) * GIB,

@@ -71,6 +71,7 @@ fn small_clusters_keep_the_invariants() {
     for what in [
         "fail-overs",
         "hand-overs",
+        "aborted hand-overs",
         "returns",
         "refusals",
         "orders",
@@ -83,10 +84,10 @@ fn small_clusters_keep_the_invariants() {
 }
 
 /// In the first a group's new host is lost when it has taken one member of two; in the second a hand-over waits for a host
-/// that has said that it would be back.
+/// that has said that it would be back. In the others a backup is restored just after a handover.
 #[test]
 fn rare_seeds_keep_the_invariants() {
-    for seed in [5_162, 9_701] {
+    for seed in [5_162, 9_701, 2_107, 2_784, 4_107] {
         play(seed..seed + 1, false);
     }
 }

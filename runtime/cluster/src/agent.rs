@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID;
-use berth_scheduler::{Failure, Step, bound_on};
+use berth_scheduler::{Container, Failure, Step, bound_on};
 use berth_wire::cluster::Reserved;
+use berth_wire::transaction::Transaction;
+use http::StatusCode;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -27,8 +29,9 @@ pub(crate) mod documents;
 pub(crate) mod events;
 pub(crate) mod fencing;
 mod gate;
-mod images;
+pub(crate) mod images;
 mod observer;
+mod ports;
 mod recipe;
 pub(crate) mod records;
 pub(crate) mod status;
@@ -38,8 +41,6 @@ pub(crate) mod steps;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest pause after the store has refused a write: the change that caused it is on its way.
 const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Pause after an image could not be fetched in advance.
-const AFTER_PREFETCH: Duration = Duration::from_secs(10);
 /// Containers that are worked on at a time; the others wait.
 const AT_ONCE: usize = 256;
 
@@ -54,7 +55,7 @@ pub(crate) struct AgentState {
     pub(crate) events: EngineEvents,
     /// The short ids of the containers that are registered in the store; none until that is known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
-    fetching: Fetching,
+    pub(crate) fetching: Fetching,
     /// Containers of one group need the same network at the same moment.
     network_lock: tokio::sync::Mutex<()>,
     /// The reservations of the containers of the host's own socket.
@@ -101,6 +102,8 @@ struct Outcome {
     /// The engine may have changed the container.
     is_touched: bool,
     failure: Option<Failure>,
+    /// The index of the placement, after a start or a stop that succeeded.
+    completed: Option<u64>,
     warnings: Vec<String>,
 }
 
@@ -133,6 +136,10 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 .local
                 .failures
                 .retain(|id, _| view.containers.contains_key(id));
+            observer
+                .local
+                .completed
+                .retain(|id, _| view.containers.contains_key(id));
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
             for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
                 let name = if let Step::Prefetch(image) = &step {
@@ -160,81 +167,102 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     }
 }
 
-async fn carry_out(
-    agent: Arc<AgentState>,
-    id: String,
-    container: berth_scheduler::Container,
-    step: Step,
-) -> Outcome {
-    let done: Result<Vec<String>, ClusterError> = match step {
-        Step::Write(_) if !is_released(&agent, &id).await => return Outcome::default(),
-        Step::Write(transaction) => {
-            let mut views = agent.store.view.clone();
-            views.mark_unchanged();
-            match agent.store.write(&transaction).await {
-                CommitOutcome::Applied => {}
-                CommitOutcome::Rejected => drop(timeout(CONFLICT_TIMEOUT, views.changed()).await),
-                CommitOutcome::Unknown => sleep(RETRY_INTERVAL).await,
-            }
+async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, step: Step) -> Outcome {
+    let placement = container
+        .placement
+        .as_ref()
+        .map_or(0, |placement| placement.index);
+    let mut outcome = Outcome {
+        is_touched: true,
+        ..Outcome::default()
+    };
+    let done = match step {
+        Step::Write(transaction) => return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await,
+        Step::Release(transaction) => return write(&agent, &id, &transaction, true).await,
+        Step::Prefetch(image) => {
+            images::prefetch(&agent, &image, &container).await;
             return Outcome::default();
         }
-        Step::Prefetch(image) => {
-            if let Err(error) = images::fetch(&agent, &image, &container).await {
-                tracing::debug!(
-                    image = image.name,
-                    reason = %error,
-                    "the image is not kept ready yet"
-                );
-                sleep(AFTER_PREFETCH).await;
-            }
-            return Outcome::default();
+        Step::Fail(failure) => {
+            return Outcome {
+                failure: Some(failure),
+                ..outcome
+            };
+        }
+        Step::Stop => {
+            let is_stopped = persist(&id, agent.engines.local().stop(&id)).await;
+            return Outcome {
+                completed: is_stopped.then_some(placement),
+                ..outcome
+            };
         }
         Step::Remove => {
-            if let Err(error) = steps::remove(&agent, &id).await {
-                tracing::warn!(
-                    container = id,
-                    reason = %error,
-                    "a replaced container is still here"
-                );
-                sleep(RETRY_INTERVAL).await;
-            }
-            Ok(Vec::new())
+            persist(&id, steps::remove(&agent, &id)).await;
+            return outcome;
         }
-        Step::Fetch => steps::fetch(&agent, &container).await.map(|()| Vec::new()),
-        Step::Create => steps::create(&agent, &id, &container).await,
-        Step::Start => steps::start(&agent, &id, &container).await.map(|()| Vec::new()),
+        Step::Adopt => {
+            persist(&id, agent.records.adopt(&id)).await;
+            return outcome;
+        }
+        Step::Fetch => steps::fetch(&agent, &container).await,
+        Step::Create => {
+            if let Some(message) = ports::conflict(&agent, &container).await {
+                let failure = Failure {
+                    placement,
+                    status: StatusCode::SERVICE_UNAVAILABLE.as_u16(),
+                    message,
+                    is_soft: true,
+                };
+                return Outcome {
+                    failure: Some(failure),
+                    ..outcome
+                };
+            }
+            steps::create(&agent, &id, &container)
+                .await
+                .map(|warnings| outcome.warnings = warnings)
+        }
+        Step::Start => steps::start(&agent, &id, &container)
+            .await
+            .map(|()| outcome.completed = Some(placement)),
     };
-    let failure = done.as_ref().err().map(|error| Failure {
-        placement: container
-            .placement
-            .as_ref()
-            .map_or(0, |placement| placement.index),
+    outcome.failure = done.err().map(|error| Failure {
+        placement,
         status: error.status().as_u16(),
         message: error.to_string(),
+        is_soft: false,
     });
-    Outcome {
-        is_touched: true,
-        failure,
-        warnings: done.unwrap_or_default(),
-    }
+    outcome
 }
 
-/// False while an evicted container may still be registered here: the next host would register it too.
-async fn is_released(agent: &AgentState, id: &str) -> bool {
-    let is_evicted = agent
-        .store
-        .view
-        .borrow()
-        .eviction(&agent.identity.id, id)
-        .is_some();
-    // A later copy on this host has the same keys.
-    if !is_evicted || agent.records.get(id).is_some() {
-        return true;
-    }
-    let mut registered = agent.registered.subscribe();
-    let short = id.get(..SHORT_ID).unwrap_or(id);
+/// Runs a step that is repeated until it succeeds; true if it has.
+async fn persist(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
+    let Err(error) = step.await else { return true };
+    tracing::warn!(container = id, reason = %error, "cannot finish the move of a container");
+    sleep(RETRY_INTERVAL).await;
+    false
+}
+
+/// Whether this host has removed an evicted instance. A later instance here would be registered under the same keys.
+fn is_evicted(agent: &AgentState, id: &str) -> bool {
+    agent.store.snapshot().eviction(&agent.identity.id, id).is_some() && agent.records.get(id).is_none()
+}
+
+/// With `releases` the write lets another host register the container, so this host's registration has to be gone first.
+async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> Outcome {
+    let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
-    timeout(RETRY_INTERVAL, gone).await.is_ok()
+    if releases && timeout(RETRY_INTERVAL, gone).await.is_err() {
+        return Outcome::default();
+    }
+    let mut views = agent.store.view.clone();
+    views.mark_unchanged();
+    match agent.store.write(transaction).await {
+        CommitOutcome::Applied => {}
+        CommitOutcome::Rejected => drop(timeout(CONFLICT_TIMEOUT, views.changed()).await),
+        CommitOutcome::Unknown => sleep(RETRY_INTERVAL).await,
+    }
+    Outcome::default()
 }
 
 /// Warnings of the engine, by container.

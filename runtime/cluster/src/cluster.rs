@@ -30,6 +30,7 @@ use crate::agent::{self, AgentState};
 use crate::error::ClusterError;
 use crate::identity::own_host::{Folder, OwnHost};
 use crate::identity::{Description, Identity};
+use crate::membership::faults::report_faults;
 use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
 use crate::membership::peer_server::PeerServer;
@@ -83,6 +84,7 @@ pub(crate) struct Joined {
     pub(crate) engines: Arc<Engines>,
     pub(crate) heartbeat: Arc<Heartbeat>,
     agent: Arc<AgentState>,
+    router: Arc<Router>,
     upstreams: Arc<Upstreams>,
 }
 
@@ -161,7 +163,9 @@ impl Cluster {
     pub async fn engine_ends(&self, keeps_containers: bool) {
         let Some(joined) = self.joined() else { return };
         self.stop_agents().await;
-        if keeps_containers && !joined.identity.is_duplicate() {
+        if !keeps_containers {
+            joined.agent.record_shutdown().await;
+        } else if !joined.identity.is_duplicate() {
             joined.heartbeat.extend_lease().await;
         }
     }
@@ -177,6 +181,13 @@ impl Cluster {
     /// whether the container is still this host's.
     pub fn hold(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         self.joined()?.agent.hold(id)
+    }
+
+    /// Whether a container that an outage has ended starts with the engine, whatever its restart policy says.
+    #[must_use]
+    pub fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
+        self.joined()
+            .is_some_and(|joined| joined.agent.resumes(id, was_interrupted, has_policy))
     }
 
     /// The engine has started that container, or will not.
@@ -220,6 +231,17 @@ impl Cluster {
         self.running().as_ref().map(|running| Arc::clone(&running.joined))
     }
 
+    /// Copies the image that a name means in the cluster to this host, and returns its id. None if no host has that name.
+    ///
+    /// # Errors
+    /// When it cannot be copied.
+    pub async fn fetch_image(&self, name: &str) -> Result<Option<String>, ClusterError> {
+        match self.joined() {
+            Some(joined) => joined.router.fetch_image(name).await,
+            None => Ok(None),
+        }
+    }
+
     /// The host's id; none without a cluster.
     #[must_use]
     pub fn host_id(&self) -> Option<String> {
@@ -238,6 +260,7 @@ impl Cluster {
             joined.heartbeat.client.clone(),
             Arc::clone(&joined.agent),
         ));
+        agents.spawn(report_faults(Arc::clone(&joined.agent)));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),
@@ -293,7 +316,7 @@ impl Cluster {
             None => joined.identity.mark_duplicate(),
         }
         tasks.spawn(keep_warm(Arc::clone(&joined.engines)));
-        tasks.spawn(Arc::new(Router::new(Arc::clone(&joined.agent))).serve(socket));
+        tasks.spawn(Arc::clone(&joined.router).serve(socket));
         let agents = self.start_agents(&joined);
         *self.running() = Some(Running {
             joined,
@@ -333,6 +356,7 @@ impl Cluster {
         )?);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
         Ok(Joined {
+            router: Arc::new(Router::new(Arc::clone(&agent))),
             identity,
             store,
             transport,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use berth_scheduler::Agent;
+use berth_scheduler::{Agent, HANDOVER_FACT};
 use berth_wire::cluster::HostDocument;
 
 use crate::error::ClusterError;
@@ -58,6 +58,10 @@ impl Identity {
         self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(crate) fn version(&self) -> &str {
+        &self.description.version
+    }
+
     pub(crate) fn name(&self) -> String {
         self.own().name
     }
@@ -88,7 +92,13 @@ impl Identity {
             is_member: own.is_member,
             since: own.since,
             labels: self.description.labels.clone(),
-            facts: self.description.facts.clone(),
+            facts: self
+                .description
+                .facts
+                .clone()
+                .into_iter()
+                .chain([(HANDOVER_FACT.to_owned(), "1".to_owned())])
+                .collect(),
             takes_containers: true,
             ..machine::describe(
                 own.id,

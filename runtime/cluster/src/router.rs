@@ -5,8 +5,8 @@
 //!                                        └─► everybody's: all hosts are asked at once, and their answers become one
 //! ```
 //!
-//! Each request has a connection of its own, and so has each answer: the client is told so (`Connection: close`). What a client turns its
-//! connection into, a terminal or an archive, needs no word of this file.
+//! Each request gets a connection of its own to the engine. The client's connection is kept for its next request, unless the request
+//! turns it into a stream or has a body of unknown or great length.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -14,13 +14,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_wire::cluster::HostDocument;
+use bytes::BytesMut;
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::agent::AgentState;
 use crate::error::ClusterError;
@@ -46,8 +47,11 @@ mod names;
 mod networks;
 mod pins;
 mod request;
+mod uploads;
 mod volumes;
 
+/// How long a connection may wait for its next request; the engine has the same limit.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after an accept that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -119,40 +123,53 @@ impl Router {
     }
 
     async fn serve_connection(self: &Arc<Self>, mut client: UnixStream) -> io::Result<()> {
-        let Some(mut head) = Head::read(&mut client).await? else {
-            return Ok(());
-        };
-        let segments = head.segments();
-        let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-        let outcome = match (head.method.as_str(), &segments[..]) {
-            ("POST", ["swarm", "leave"]) => {
+        let mut pipelined = BytesMut::new();
+        while let Ok(head) = timeout(IDLE_TIMEOUT, Head::read(&mut client, pipelined)).await {
+            let Some(mut head) = head? else { break };
+            if head.method == "POST" && head.segments() == ["swarm", "leave"] {
                 // Leaving closes this socket with its connections, and the client still needs the response.
-                let (router, plan) = (
+                let (router, route) = (
                     Arc::clone(self),
                     Route::Forward(self.identity.id.clone(), head.target.clone()),
                 );
-                tokio::spawn(async move { router.carry_out(&head, client, Ok(plan)).await });
-                return Ok(());
+                tokio::spawn(async move { router.carry_out(&head, &mut client, Ok(route)).await });
+                break;
             }
+            pipelined = head.prepare_reuse(&mut client).await?;
+            if !self.serve_request(head, &mut client).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// True if the connection can take another request.
+    async fn serve_request(self: &Arc<Self>, mut head: Head, client: &mut UnixStream) -> io::Result<bool> {
+        let segments = head.segments();
+        let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+        let outcome = match (head.method.as_str(), &segments[..]) {
             (method, _) if self.identity.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
                 .identity
                 .reject_on_duplicate()
                 .map(|()| Route::Respond(StatusCode::OK, json!(null))),
-            ("GET", ["events"]) => return self.events(&head, client).await,
+            ("GET", ["events"]) => return self.events(&head, client).await.map(|()| false),
             ("POST", ["containers", "create"]) => {
-                let body = head.read_body(&mut client).await?;
+                let body = head.read_body(client).await?;
                 self.create(&head, &body).await
             }
             ("POST", ["containers", reference, "update"]) => {
-                let body = head.read_body(&mut client).await?;
+                let body = head.read_body(client).await?;
                 self.update(&head, reference, &body).await
             }
+            ("PUT", ["containers", reference, "archive"]) => {
+                self.upload(&mut head, client, reference).await?
+            }
             ("POST", ["volumes", "create"]) => {
-                let body = head.read_body(&mut client).await?;
+                let body = head.read_body(client).await?;
                 self.create_volume(&head, &body).await
             }
             ("POST", ["networks", network, "connect" | "disconnect"]) => {
-                let body = head.read_body(&mut client).await?;
+                let body = head.read_body(client).await?;
                 self.of_network_change(&head, network, &body).await
             }
             _ => self.plan(&head, &segments).await,
@@ -163,20 +180,73 @@ impl Router {
     async fn carry_out(
         &self,
         head: &Head,
-        mut client: UnixStream,
-        plan: Result<Route, ClusterError>,
-    ) -> io::Result<()> {
-        let (host, target) = match plan {
-            Ok(Route::Forward(host, target)) => (host, target),
-            Ok(Route::Respond(status, document)) => return respond(&mut client, status, &document).await,
-            Err(error) => return respond_with_error(&mut client, &error).await,
-        };
-        match self.engines.connect(&host).await {
-            Ok(engine) => {
-                forward::forward(client, engine, &head.with_target(&target), head.is_upgrade()).await
+        client: &mut UnixStream,
+        route: Result<Route, ClusterError>,
+    ) -> io::Result<bool> {
+        let error = match route {
+            Ok(Route::Forward(host, target)) => match self.engines.connect(&host).await {
+                Ok(engine) if head.is_reusable => {
+                    return forward::exchange(client, engine, head, &target).await;
+                }
+                Ok(engine) => {
+                    return forward::forward(client, engine, &head.with_target(&target), head.is_upgrade())
+                        .await
+                        .map(|()| false);
+                }
+                Err(error) => error,
+            },
+            Ok(Route::Respond(status, document)) => {
+                return self.respond(head, client, status, &document).await;
             }
-            Err(error) => respond_with_error(&mut client, &error).await,
-        }
+            Err(error) => error,
+        };
+        self.respond(
+            head,
+            client,
+            error.status(),
+            &json!({ "message": error.to_string() }),
+        )
+        .await
+    }
+
+    /// The status line and the headers that every response of an engine has.
+    fn response_head(&self, status: StatusCode) -> String {
+        format!(
+            "HTTP/1.1 {status}\r\nApi-Version: {}\r\nDocker-Experimental: false\r\nOstype: linux\r\nServer: Berth/{} (linux)\r\n\
+             Content-Type: application/json\r\n",
+            head::API_VERSION,
+            self.identity.version()
+        )
+    }
+
+    /// Responds without an engine; true if the connection can take another request.
+    async fn respond(
+        &self,
+        head: &Head,
+        client: &mut UnixStream,
+        status: StatusCode,
+        document: &serde_json::Value,
+    ) -> io::Result<bool> {
+        let is_empty = matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+            || document.is_null()
+            || head.method == "HEAD";
+        let body = if is_empty {
+            String::new()
+        } else {
+            format!("{document}\n")
+        };
+        let close = if head.is_reusable {
+            ""
+        } else {
+            "Connection: close\r\n"
+        };
+        let response = format!(
+            "{}Content-Length: {}\r\n{close}\r\n{body}",
+            self.response_head(status),
+            body.len()
+        );
+        client.write_all(response.as_bytes()).await?;
+        Ok(head.is_reusable)
     }
 
     /// Whose a request is.
@@ -198,6 +268,10 @@ impl Router {
                 let (host, id) = self.find_container(reference).await?;
                 Ok(Route::Forward(host, head.with_segment(1, &id)))
             }
+            ("POST", ["build" | "grpc"]) => Ok(Route::Forward(
+                self.identity.id.clone(),
+                head.with_parameter("berth-cluster", "1"),
+            )),
             ("POST", ["commit"]) => match head.parameter("container") {
                 Some(reference) => {
                     let (host, id) = self.find_container(&reference).await?;
@@ -293,26 +367,4 @@ impl Router {
         responses.sort_by_key(|(host, _)| (host.id != self.identity.id, host.name.clone()));
         responses
     }
-}
-
-/// Answers here, as Docker's API does.
-async fn respond(client: &mut UnixStream, status: StatusCode, document: &impl Serialize) -> io::Result<()> {
-    let body = if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
-        Vec::new()
-    } else {
-        serde_json::to_vec(document)?
-    };
-    let head = format!(
-        "HTTP/1.1 {status}\r\nApi-Version: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nOstype: linux\r\n\
-         Connection: close\r\n\r\n",
-        head::API_VERSION,
-        body.len()
-    );
-    client.write_all(head.as_bytes()).await?;
-    client.write_all(&body).await?;
-    client.shutdown().await
-}
-
-async fn respond_with_error(client: &mut UnixStream, error: &ClusterError) -> io::Result<()> {
-    respond(client, error.status(), &json!({ "message": error.to_string() })).await
 }

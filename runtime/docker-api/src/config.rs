@@ -44,6 +44,9 @@ pub trait Hosts: Debug + Send + Sync {
         body: &'a [u8],
     ) -> HostsAnswer<'a>;
 
+    /// The images of all hosts.
+    fn image_source(&self) -> Arc<dyn berth_engine::ImageSource>;
+
     /// The id of this host among them; `None` while it belongs to none.
     fn own_id(&self) -> Option<String>;
 }

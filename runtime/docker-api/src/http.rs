@@ -168,7 +168,7 @@ async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["build"]) => build::build(&api, &params, request).await,
         ("POST", ["build", "prune"]) => prune::build(&api, &params).await,
         ("GET", ["info"]) => system::info(&api).await,
-        ("POST", ["grpc"]) => buildkit::grpc(&api, request),
+        ("POST", ["grpc"]) => buildkit::grpc(&api, &params, request),
         ("POST", ["session"]) => buildkit::session(&api, request),
         ("POST", ["auth"]) => registry::login(&api, request).await,
         ("GET", ["distribution", name @ .., "json"]) => {

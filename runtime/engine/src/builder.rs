@@ -353,7 +353,11 @@ impl Builder {
             None => name,
         };
         let images = self.engine.images();
-        let found = match images.find(name).await {
+        let shared = match self.request.image_source.as_ref().filter(|_| !self.request.pull) {
+            Some(source) => source.fetch(name).await.map_err(BuildFailure::Fetch)?,
+            None => None,
+        };
+        let found = match images.find(shared.as_deref().unwrap_or(name)).await {
             // Only names are known elsewhere.
             Ok(image) if !self.request.pull || image.id == name => image,
             _ => {

@@ -35,7 +35,9 @@ pub use host::transfers::{Patience, TransferPlaces};
 pub use host::volumes::Volume;
 pub use model::address_pool::AddressPool;
 pub use model::attachments::{Attachment, TargetAlias};
-pub use model::build::{BuildFailure, BuildNeeds, BuildRequest, CONTEXTS, CONTEXTS_INDEX, NamedContext};
+pub use model::build::{
+    BuildFailure, BuildNeeds, BuildRequest, CONTEXTS, CONTEXTS_INDEX, FetchedImage, ImageSource, NamedContext,
+};
 pub use model::clock;
 pub use model::config::EngineConfig;
 pub use model::container::{Address, Container, NetworkState, PublishedAt, Run, Status};

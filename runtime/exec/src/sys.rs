@@ -3,6 +3,7 @@
 #![allow(unsafe_code)]
 
 mod fork;
+mod watchdog;
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint};
 use std::io;
@@ -15,6 +16,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 pub(crate) use fork::{ChildStack, Fork};
+pub(crate) use watchdog::Watchdog;
 
 /// The highest signal number of Linux.
 const LAST_SIGNAL: c_int = 64;

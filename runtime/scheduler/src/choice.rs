@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use berth_wire::cluster::{Availability, Strategy};
 
 use crate::documents::Request;
+use crate::group::Group;
 use crate::ledger::{Account, Ledger, hosts_of, taken};
 use crate::rule::Rule;
-use crate::state::Container;
+use crate::state::{Container, State};
 
 /// Hosts that one reason names; the others are counted.
 const MAX_NAMED: usize = 8;
@@ -97,6 +98,28 @@ impl<'a> Demand<'a> {
             let constraints = request.constraints.iter().filter(wanted).map(Check::Constraint);
             constraints.chain(request.affinities.iter().filter(wanted).map(Check::Affinity))
         })
+    }
+
+    /// Hosts that the client's host can reach come first, and then those that all can reach.
+    fn reachable(&self, state: &'a State) -> [Check<'a>; 2] {
+        [true, false].map(|is_of_client| {
+            let counts = |host: &str| {
+                state.is_ready(host)
+                    && (!is_of_client || self.requests().any(|request| request.asked == host))
+            };
+            let faults = state.faults.iter().filter(|(host, _)| counts(host));
+            let hosts = faults
+                .flat_map(|(_, faults)| &faults.value.unreachable)
+                .map(String::as_str);
+            Check::Outside("reached by the other hosts".to_owned(), hosts.collect())
+        })
+    }
+
+    /// Whether a host meets all hard conditions.
+    pub(crate) fn fits(&self, ledger: &Ledger<'a>, account: &Account<'a>) -> bool {
+        self.conditions()
+            .iter()
+            .all(|check| self.holds(check, ledger, account))
     }
 
     fn conditions(&self) -> Vec<Check<'a>> {
@@ -245,7 +268,9 @@ impl<'a> Demand<'a> {
         let (mut reasons, mut may_change) = (Vec::new(), false);
         let hard = self.conditions().into_iter().map(|check| (check, true));
         let soft = self
-            .rules(true)
+            .reachable(ledger.state)
+            .into_iter()
+            .chain(self.rules(true))
             .chain(self.preferences.iter().cloned())
             .map(|check| (check, false));
         for (check, is_hard) in hard.chain(soft) {
@@ -277,7 +302,30 @@ impl<'a> Demand<'a> {
     }
 }
 
-impl Check<'_> {
+impl<'a> Check<'a> {
+    /// Excludes the hosts that have lately failed to fetch an image of a group.
+    pub(crate) fn can_fetch(state: &'a State, group: &Group<'_>) -> Self {
+        let failures = state.faults.iter().filter_map(|(host, faults)| {
+            let mut images = group.members.iter().map(|member| &member.request.image.id);
+            Some((
+                host.as_str(),
+                images.find_map(|image| faults.value.images.get(image))?,
+            ))
+        });
+        let (hosts, errors): (Vec<&str>, Vec<&String>) = failures.unzip();
+        Self::Outside(
+            format!(
+                "can fetch its image ({})",
+                errors.first().map_or("", |error| error)
+            ),
+            hosts,
+        )
+    }
+
+    pub(crate) fn excludes(&self, host: &str) -> bool {
+        matches!(self, Self::Outside(_, hosts) if hosts.contains(&host))
+    }
+
     /// Hosts tell of removals, images and their own containers a moment late.
     fn may_change(&self) -> bool {
         matches!(

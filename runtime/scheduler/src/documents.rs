@@ -11,6 +11,10 @@ use crate::rule::Rule;
 /// The value of the lease of a host whose process has ended while its containers run on: nothing moves from it, nothing goes to it.
 pub const AWAY: &str = "away";
 
+/// The fact of a host whose agent and scheduler know [`Handover`]. Until all hosts have it, a planned move removes the old
+/// instance first.
+pub const HANDOVER_FACT: &str = "handover";
+
 /// What a client has asked for.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -142,6 +146,9 @@ pub struct Plan {
     pub waits: String,
     /// Why it stays on a host that it was asked to leave.
     pub stays: String,
+    /// In a [`Handover`]: the ids of all containers that move together.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub handover: Vec<String>,
 }
 
 /// Which host has the copy of a container. Each other copy has an eviction.
@@ -180,6 +187,54 @@ pub struct ContainerStatus {
     pub warnings: Vec<String>,
     /// What clients have changed since the request, for the agent that makes the next copy.
     pub changes: Value,
+    /// Whether it is ready for requests.
+    pub health: Health,
+    /// That of its last run.
+    pub exit_code: i64,
+    /// Where its anonymous volumes are mounted.
+    pub anonymous_volumes: Vec<String>,
+}
+
+/// Whether a running container is ready for requests.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// It has no health check, or does not run.
+    #[default]
+    Unchecked,
+    /// It is about to start, or its check has no result yet.
+    Starting,
+    /// Its check passes.
+    Healthy,
+    /// Its check fails, or it has exited and waits for a restart.
+    Unhealthy,
+}
+
+/// The progress of a planned move. The new host writes this when it has created its instance. If the move is aborted, the old host
+/// deletes it when its own instance runs again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// The old instance is stopped and unregistered, or its host is lost: the new one may start.
+    pub is_stopped: bool,
+}
+
+/// Files that Compose has copied into a container before its first start: inline configs and secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upload {
+    /// The query of the request, which has the path.
+    pub query: String,
+    /// The archive, in base64.
+    pub archive: String,
+}
+
+/// What does not work on a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostFaults {
+    /// Why it could not fetch an image, by the image's id.
+    pub images: BTreeMap<String, String>,
+    /// Hosts that have a lease, and that it cannot connect to.
+    pub unreachable: BTreeSet<String>,
 }
 
 /// Whether a container runs.
@@ -205,6 +260,9 @@ pub struct Failure {
     pub status: u16,
     /// The engine's words.
     pub message: String,
+    /// The host would create the container if asked again, and only expects that it cannot start.
+    #[serde(default)]
+    pub is_soft: bool,
 }
 
 /// A host has to remove its copy of a container.

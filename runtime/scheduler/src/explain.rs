@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::PlacementRow;
 
+use crate::choice::{Check, Demand};
 use crate::group::{Group, groups};
-use crate::state::State;
+use crate::ledger::Ledger;
+use crate::state::{Container, ContainerState, State};
 
 /// All containers of the cluster.
 #[must_use]
 pub fn explain(state: &State) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
+    let ledger = Ledger::of(state);
     for group in groups(state.containers.iter()) {
-        let description = if_lost(state, &group);
+        let description = if_lost(&ledger, &group);
         fail_over.extend(
             group
                 .members
@@ -29,11 +32,20 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
                 .host()
                 .map_or("", |host| state.host_name(host))
                 .to_owned(),
-            is_settled: container.is_settled() && container.order.is_none(),
+            is_settled: container.state() == ContainerState::Settled
+                && container.order.is_none()
+                && !is_arriving(state, container),
             reasons: plan.reasons,
             fail_over: fail_over.remove(id.as_str()).unwrap_or_default(),
-            waits: plan.waits,
-            stays: plan.stays,
+            waits: Some(plan.waits)
+                .filter(|waits| !waits.is_empty())
+                .or_else(|| progress(state, container))
+                .unwrap_or_default(),
+            stays: if is_plan_current(state, container) {
+                plan.stays
+            } else {
+                String::new()
+            },
             refusal: String::new(),
         }
     });
@@ -56,24 +68,70 @@ pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
     })
 }
 
-fn if_lost(state: &State, group: &Group<'_>) -> String {
+/// Whether the scheduler has looked at a container since the settings of its host last changed.
+fn is_plan_current(state: &State, container: &Container) -> bool {
+    // An older scheduler does not write an unchanged plan again.
+    let settings = container
+        .host()
+        .and_then(|host| state.settings.get(host))
+        .filter(|_| state.supports_handover());
+    settings
+        .zip(container.plan.as_ref())
+        .is_none_or(|(settings, plan)| plan.index >= settings.index)
+}
+
+fn is_arriving(state: &State, container: &Container) -> bool {
+    container.is_arriving() && container.host().is_some_and(|host| !state.is_lost(host))
+}
+
+/// What keeps a container that has moved from serving requests.
+fn progress(state: &State, container: &Container) -> Option<String> {
+    let host = state.host_name(container.host()?);
+    if container.is_settled() && is_arriving(state, container) {
+        return Some(format!("is starting on {host}"));
+    }
+    container.trouble().map(|trouble| format!("{trouble} on {host}"))
+}
+
+fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
+    let state = ledger.state;
     if let Some(bound) = group.bound() {
         return format!("it waits for that host: {bound}");
     }
     if !group.fails_over() {
         return "it waits for that host: only running containers with a restart policy move".to_owned();
     }
-    match group
+    let mut demand = Demand::new(
+        ledger,
+        group.members.iter().map(|member| (member.id, member.container)),
+    );
+    demand.filters = vec![
+        Check::Outside(String::new(), vec![group.home()]),
+        Check::can_fetch(state, group),
+    ];
+    // The stand-by may have filled up since it was chosen.
+    let standby = group
         .first()
         .container
         .plan
         .as_ref()
-        .filter(|plan| !plan.standby.is_empty())
+        .and_then(|plan| ledger.account(&plan.standby));
+    let standby = standby
+        .filter(|account| demand.fits(ledger, account))
+        .map(|account| account.host.id.as_str());
+    let Some(host) = standby.or_else(|| demand.choose(ledger).host) else {
+        return "it moves when another host fits; none does now".to_owned();
+    };
+    if group
+        .members
+        .iter()
+        .all(|member| state.has_image(host, &member.request.image.id))
     {
-        Some(plan) => format!(
-            "it moves; {} keeps its image ready",
-            state.host_name(&plan.standby)
-        ),
-        None => "it moves when another host fits; none does now".to_owned(),
+        format!("it moves; {} keeps its image ready", state.host_name(host))
+    } else {
+        format!(
+            "it moves only if {} can get its image, which it lacks now",
+            state.host_name(host)
+        )
     }
 }

@@ -10,6 +10,9 @@
 //! | `containers/ID/request`, `order` | what a client asked for; where `rebalance` wants it | the host that was asked |
 //! | `containers/ID/place`, `plan` | its host; why, and what it waits for | the scheduler |
 //! | `containers/ID/report`, `failure` | which host has the copy, and how that is; why it could not be made | the agent of its place |
+//! | `containers/ID/handover` | the progress of a planned move | the agents of both hosts |
+//! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that was asked |
+//! | `faults/HOST` | images that it cannot fetch, and hosts that it cannot reach | that host |
 //! | `evictions/HOST.ID` | a copy that has to go | the scheduler, or the agent that replaces the copy |
 //! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
 //! | `machines/NAME` | how `berth machine` has set a host up | the host that was asked |

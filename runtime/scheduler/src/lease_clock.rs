@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::documents::Request;
 use crate::reconcile::{Agent, may_run};
-use crate::state::State;
+use crate::state::{Container, State};
 
 /// The label that asks for it, with the value `true`.
 pub const SINGLE_LABEL: &str = "berth.single";
@@ -81,6 +81,11 @@ impl LeaseClock {
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.see(state);
         let instance = (id.to_owned(), generation);
+        let is_released =
+            |one: &Container| one.is_handing_over() && one.is_old_stopped() && one.host() != Some(agent.host);
+        if state.containers.get(id).is_some_and(is_released) {
+            self.held.remove(&instance);
+        }
         // One that is handed over has its time to stop: the next host waits for that.
         if self.held.contains(&instance) || self.awaited.is_none() && may_run(state, agent, id, generation) {
             self.held.insert(instance);

@@ -32,8 +32,8 @@ mod writes;
 mod tests;
 
 pub use documents::{
-    AWAY, ContainerStatus, Eviction, Failure, Image, Order, Pin, Placement, Plan, Rejection, Report, Request,
-    Requirements, Reschedule, Role, RunState, Tie,
+    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Image, Order, Pin,
+    Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Tie, Upload,
 };
 pub use explain::{explain, explain_rejection};
 pub use group::bound_on;
@@ -43,5 +43,5 @@ pub use rebalance::rebalance;
 pub use reconcile::{Agent, Instance, Local, Step, is_superseded, may_run};
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
-pub use state::{Container, State, Stored};
-pub use writes::{fence, order, release, retire, submit, withdraw};
+pub use state::{Container, ContainerState, State, Stored};
+pub use writes::{fence, order, release, retire, submit, upload, withdraw};

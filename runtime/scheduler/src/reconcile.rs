@@ -2,19 +2,23 @@
 //!
 //! ```text
 //!   placed here ─► (a moved one: fetch the image) ─► take ─► make ─► report ─► (a moved one: start) ─► report each change
+//!   in a planned move: see `handover`
 //!   evicted ─► remove ─► confirm             removed by a client ─► forget it in the store ─► drop the record
 //!   here, and unknown to the store (a backup was restored) ─► claim it back
 //! ```
+
+mod handover;
+mod start_order;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_wire::transaction::Transaction;
 
-use crate::documents::{ContainerStatus, Failure, Image, Placement, Plan, Report, Request, RunState, Tie};
+use crate::documents::{ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState};
 use crate::keys;
 use crate::ledger::taken;
-use crate::state::{Container, State};
+use crate::state::{Container, ContainerState, State};
 use crate::writes::Writes;
 
 /// A container that this host has made for the cluster. The host keeps a record of it on its disk.
@@ -26,6 +30,15 @@ pub struct Instance {
     pub request: Arc<Request>,
     /// How it is now; none when a client has removed it.
     pub observed: Option<ContainerStatus>,
+    /// The index of the placement of a planned move that has not taken effect. Until it is started, the instance needs no
+    /// eviction to be removed.
+    pub staged: Option<u64>,
+}
+
+impl Instance {
+    fn run_state(&self) -> Option<RunState> {
+        self.observed.as_ref().map(|observed| observed.run_state)
+    }
 }
 
 /// What a host knows of itself.
@@ -35,12 +48,38 @@ pub struct Local {
     pub instances: BTreeMap<String, Instance>,
     /// The last step that failed for each container.
     pub failures: BTreeMap<String, Failure>,
+    /// For each container, the index of the placement under which `Start` or `Stop` last succeeded.
+    pub completed: BTreeMap<String, u64>,
     /// The ids of the engine's images.
     pub images: BTreeSet<String>,
 }
 
-/// The next thing to do about a container. When `Fetch`, `Make` or `Start` fails, that goes into [`Local::failures`] with the index
-/// of the container's place.
+impl Local {
+    fn failure(&self, id: &str, container: &Container) -> Option<&Failure> {
+        let index = container.placement.as_ref()?.index;
+        self.failures.get(id).filter(|failure| failure.placement == index)
+    }
+
+    fn has_completed(&self, id: &str, container: &Container) -> bool {
+        let index = container.placement.as_ref().map(|placement| &placement.index);
+        index.is_some() && self.completed.get(id) == index
+    }
+
+    /// Whether this host has to start its instance of a container that is placed here.
+    fn is_due(&self, id: &str, container: &Container) -> bool {
+        let run_state = self.instances.get(id).and_then(Instance::run_state);
+        if container.state() == ContainerState::Resuming {
+            let is_down = run_state.is_some_and(|run_state| run_state != RunState::Running);
+            return is_down
+                && container.run_state() == RunState::Running
+                && !self.has_completed(id, container);
+        }
+        run_state == Some(RunState::Created) && container.plan.as_ref().is_some_and(|plan| plan.starts)
+    }
+}
+
+/// The next thing to do about a container. When `Fetch`, `Create` or `Start` fails, that goes into [`Local::failures`] with the
+/// index of the container's placement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
     /// Send this to the store.
@@ -53,6 +92,14 @@ pub enum Step {
     Create,
     /// Start it.
     Start,
+    /// Stop it, and keep it.
+    Stop,
+    /// Send this to the store once the container is not registered by this host.
+    Release(Transaction),
+    /// Put this into [`Local::failures`].
+    Fail(Failure),
+    /// Clear [`Instance::staged`].
+    Adopt,
     /// Stop and remove the container if it is there, and drop the record.
     Remove,
 }
@@ -83,13 +130,12 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
 /// Whether a copy may start after a reboot: the state is as new as this process's lease, and has the container here.
 #[must_use]
 pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
-    let placement = state
-        .containers
-        .get(id)
-        .and_then(|container| container.placement.as_deref());
-    agent.is_current(state)
-        && placement
-            .is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
+    let is_allowed = |container: &Container| {
+        let placement = container.placement.as_ref();
+        placement.is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
+            && (!container.is_handing_over() || container.is_old_stopped())
+    };
+    agent.is_current(state) && state.containers.get(id).is_some_and(is_allowed)
 }
 
 impl Agent<'_> {
@@ -113,6 +159,7 @@ impl Agent<'_> {
             .map(|(_, id)| id);
         let concerned = state.containers.iter().filter(|(_, container)| {
             container.host() == Some(self.host)
+                || container.holder() == Some(self.host)
                 || container
                     .plan
                     .as_ref()
@@ -155,11 +202,35 @@ impl Agent<'_> {
         }
         let nothing = Container::default();
         let container = state.containers.get(id).unwrap_or(&nothing);
-        if let Some(instance) = instance.filter(|instance| !self.is_reported(container, instance)) {
-            return Some(self.unknown_instance(state, id, container, instance));
+        let is_here = container.host() == Some(self.host);
+        if let Some(instance) = instance {
+            let index = container.placement.as_ref().map(|placement| placement.index);
+            match (instance.staged, self.is_reported(container, instance)) {
+                (None, true) => {}
+                (Some(_), true) => return Some(Step::Adopt),
+                (staged, false) if staged == index && is_here && container.is_handing_over() => {}
+                (Some(_), false)
+                    if instance
+                        .run_state()
+                        .is_none_or(|run_state| run_state == RunState::Created) =>
+                {
+                    return Some(Step::Remove);
+                }
+                (_, false) => return Some(self.unknown_instance(state, id, container, instance)),
+            }
         }
-        if container.host() == Some(self.host) {
-            return self.placed_here(state, local, id, container);
+        match container.state() {
+            ContainerState::HandingOver if is_here => return self.take_over(state, local, id, container),
+            ContainerState::HandingOver if container.holder() == Some(self.host) => {
+                return self.hand_over(state, local, id, container);
+            }
+            _ if is_here => return self.placed_here(state, local, id, container),
+            ContainerState::Pending
+            | ContainerState::Assigned
+            | ContainerState::HandingOver
+            | ContainerState::Creating
+            | ContainerState::Resuming
+            | ContainerState::Settled => {}
         }
         let is_standby = container
             .plan
@@ -200,6 +271,7 @@ impl Agent<'_> {
         if let Some(other) = other.filter(|other| other.host != self.host) {
             writes.evict(id, other);
         }
+        writes.end_handover(id, container);
         let plan = Plan {
             reasons: vec!["its host had it when the store did not".to_owned()],
             ..Plan::default()
@@ -219,65 +291,97 @@ impl Agent<'_> {
         Step::Write(writes.done())
     }
 
+    /// A client has removed the container.
+    fn forget(&self, id: &str, container: &Container) -> Step {
+        Step::Write(
+            self.writes()
+                .if_unchanged(id, container)
+                .evict_staged(id, container)
+                .forget(id)
+                .done(),
+        )
+    }
+
+    /// The write that reports a failure, unless the store has it.
+    fn report_failure(&self, id: &str, container: &Container, failure: &Failure) -> Option<Transaction> {
+        let key = keys::container(id, "failure");
+        container
+            .failed()
+            .is_none()
+            .then(|| self.writes().if_placed(id, container).set(key, failure).done())
+    }
+
     fn placed_here(&self, state: &State, local: &Local, id: &str, container: &Container) -> Option<Step> {
-        let (request, placement) = (container.request.as_ref()?, container.placement.as_ref()?);
+        let request = container.request.as_ref()?;
         let instance = local.instances.get(id).filter(|_| container.is_taken());
-        let is_removed = instance.map_or(container.is_settled(), |instance| instance.observed.is_none());
-        if is_removed {
-            return Some(Step::Write(
-                self.writes().if_unchanged(id, container).forget(id).done(),
-            ));
+        if instance.map_or(container.is_settled(), |instance| instance.observed.is_none()) {
+            return Some(self.forget(id, container));
         }
         let is_unstarted = instance.is_none_or(|instance| {
-            instance
-                .observed
-                .as_ref()
-                .is_some_and(|observed| observed.run_state == RunState::Created)
+            instance.run_state() == Some(RunState::Created) || local.is_due(id, container)
         });
-        if let Some(failure) = local
-            .failures
-            .get(id)
-            .filter(|failure| failure.placement == placement.index && is_unstarted)
-        {
-            let key = keys::container(id, "failure");
-            let is_unreported = container.failed().is_none();
-            return is_unreported
-                .then(|| Step::Write(self.writes().if_placed(id, container).set(key, failure).done()));
+        if let Some(failure) = local.failure(id, container).filter(|_| is_unstarted) {
+            return self.report_failure(id, container, failure).map(Step::Write);
         }
-        if !container.is_taken() {
-            // The old copy is given up as late as can be: its host may come back meanwhile.
-            if container.observed().is_some() && !local.images.contains(&request.image.id) {
-                return Some(Step::Fetch);
+        let has_moved = container.observed().is_some();
+        match (
+            container.state(),
+            instance.and_then(|instance| instance.observed.as_ref()),
+        ) {
+            // The old instance is given up as late as can be: its host may come back meanwhile.
+            (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
+                Some(Step::Fetch)
             }
-            return self.take(state, id, container).map(Step::Write);
+            (ContainerState::Assigned, _) => self.take(state, id, container).map(Step::Write),
+            (ContainerState::Resuming, _) if is_unstarted && local.is_due(id, container) => {
+                self.may_start(state, local, id, container).then_some(Step::Start)
+            }
+            (_, Some(observed)) => self.report(state, local, (id, container), observed.clone()),
+            // A new container waits for none that it names: if that has left, the client gets the engine's error.
+            (_, None) => {
+                let is_next = !has_moved || self.may_create(state, local, container);
+                (is_next && !self.is_in_the_way(state, local, container)).then_some(Step::Create)
+            }
         }
-        let Some(observed) = instance.and_then(|instance| instance.observed.as_ref()) else {
-            // A new container waits for none that it names: if that has left, the engine says so and the client hears it.
-            let is_next = container.observed().is_none() || self.are_ready(state, local, container, false);
-            return (is_next && !self.is_in_the_way(state, local, container)).then_some(Step::Create);
-        };
-        let is_due = is_unstarted && container.plan.as_ref().is_some_and(|plan| plan.starts);
-        let mut observed = observed.clone();
+    }
+
+    /// Brings the report of an instance up to date, and then starts one that has moved here.
+    fn report(
+        &self,
+        state: &State,
+        local: &Local,
+        (id, container): (&str, &Container),
+        mut observed: ContainerStatus,
+    ) -> Option<Step> {
+        let (is_due, is_unstarted) = (
+            local.is_due(id, container),
+            observed.run_state == RunState::Created,
+        );
         if is_due {
-            observed.run_state = RunState::Running;
+            // If this host is lost before the start, the next one starts it.
+            (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
         } else if is_unstarted && container.run_state() == RunState::Ended {
-            // It had ended before it moved, and the scheduler has kept no room for it.
+            // It had ended before it moved, and the scheduler has reserved nothing for it.
             observed.run_state = RunState::Ended;
         }
         let is_stale_failure = container.failed().is_some() && !is_unstarted;
-        if container.is_settled() && container.observed() == Some(&observed) && !is_stale_failure {
-            return (is_due && self.are_ready(state, local, container, true)).then_some(Step::Start);
+        if container.state() == ContainerState::Settled
+            && container.observed() == Some(&observed)
+            && !is_stale_failure
+        {
+            return (is_due && self.may_start(state, local, id, container)).then_some(Step::Start);
         }
         // On condition of the last report: one that arrives late would say that a running container was never started.
         let report = Report {
-            placement: Placement::clone(placement),
+            placement: container.placement.as_deref()?.clone(),
             is_created: true,
             observed: Some(observed),
         };
         let mut writes = self.writes();
         writes
             .if_unchanged(id, container)
-            .set(keys::container(id, "report"), &report);
+            .set(keys::container(id, "report"), &report)
+            .end_handover(id, container);
         if is_stale_failure {
             writes.delete(keys::container(id, "failure"));
         }
@@ -306,7 +410,12 @@ impl Agent<'_> {
             is_created: false,
             observed: container.observed().cloned(),
         };
-        Some(writes.set(keys::container(id, "report"), &report).done())
+        Some(
+            writes
+                .set(keys::container(id, "report"), &report)
+                .end_handover(id, container)
+                .done(),
+        )
     }
 
     /// Whether an evicted copy still has the name or a port of a container: the cluster has given those away already.
@@ -318,27 +427,6 @@ impl Agent<'_> {
                 observed.requirements.reserved.ports.contains(port) || observed.chosen_ports.contains(port)
             };
             observed.name == container.name() || taken(container).is_some_and(|(_, mut ports)| ports.any(has))
-        })
-    }
-
-    /// Whether the containers that this one names are made, or also started, as far as they move here with it.
-    fn are_ready(&self, state: &State, local: &Local, container: &Container, are_started: bool) -> bool {
-        let ties = container
-            .requirements()
-            .into_iter()
-            .flat_map(|requirements| &requirements.ties);
-        let mut named = ties
-            .filter_map(Tie::container)
-            .filter_map(|id| Some((id, state.containers.get(id)?)));
-        named.all(|(id, other)| {
-            let observed = local
-                .instances
-                .get(id)
-                .and_then(|instance| instance.observed.as_ref());
-            let is_due = are_started && other.plan.as_ref().is_some_and(|plan| plan.starts);
-            observed.is_some_and(|observed| {
-                other.is_taken() && !(is_due && observed.run_state == RunState::Created)
-            })
         })
     }
 }

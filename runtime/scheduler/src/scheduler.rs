@@ -9,6 +9,7 @@
 //! A scheduler that sees its own key has seen every write of all earlier ones, and later writes of theirs are refused. So when an
 //! answer stays out it writes the key anew: the doubtful write is then in the state, or void.
 
+mod handover;
 mod moves;
 mod requests;
 mod round;

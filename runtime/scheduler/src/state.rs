@@ -11,8 +11,8 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
-    AWAY, ContainerStatus, Eviction, Failure, Order, Placement, Plan, Rejection, Report, Request,
-    Requirements, Role, RunState,
+    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Order, Placement,
+    Plan, Rejection, Report, Request, Requirements, Role, RunState, Upload,
 };
 
 /// A document with the index of the write that made it.
@@ -56,9 +56,84 @@ pub struct Container {
     pub failure: Option<Stored<Failure>>,
     /// Where an operator wants it.
     pub order: Option<Stored<Order>>,
+    /// The progress of a planned move.
+    pub handover: Option<Stored<Handover>>,
+    /// Files for each new instance.
+    pub uploads: Option<Stored<Vec<Upload>>>,
+}
+
+/// Where a container is on its way to a host, derived from its documents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContainerState {
+    /// It has no host yet.
+    Pending,
+    /// It has a new host, which has not taken it.
+    Assigned,
+    /// In a planned move: the old host keeps its instance until the new host runs another one.
+    HandingOver,
+    /// Its host has taken it, and has no instance yet.
+    Creating,
+    /// A planned move was aborted, and the old host starts its instance again.
+    Resuming,
+    /// Its host has an instance.
+    Settled,
 }
 
 impl Container {
+    /// Its state.
+    #[must_use]
+    pub fn state(&self) -> ContainerState {
+        let Some(placement) = self.placement.as_deref() else {
+            return ContainerState::Pending;
+        };
+        match &self.report {
+            Some(report) if report.placement == *placement => match (report.is_created, &self.handover) {
+                (false, _) => ContainerState::Creating,
+                (true, Some(_)) => ContainerState::Resuming,
+                (true, None) => ContainerState::Settled,
+            },
+            Some(_) if self.plan.as_ref().is_some_and(|plan| !plan.handover.is_empty()) => {
+                ContainerState::HandingOver
+            }
+            Some(_) | None => ContainerState::Assigned,
+        }
+    }
+
+    /// Whether it is in a planned move.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        self.state() == ContainerState::HandingOver
+    }
+
+    /// In a planned move: the old instance is stopped.
+    pub(crate) fn is_old_stopped(&self) -> bool {
+        self.handover.as_ref().is_some_and(|handover| handover.is_stopped)
+    }
+
+    /// The id of the host that has its instance; during a move that is the old one.
+    #[must_use]
+    pub fn holder(&self) -> Option<&str> {
+        self.report.as_ref().map(|report| report.placement.host.as_str())
+    }
+
+    /// It has moved, and is not ready for requests yet.
+    pub(crate) fn is_arriving(&self) -> bool {
+        let is_starting = self
+            .observed()
+            .is_some_and(|observed| observed.health == Health::Starting);
+        is_starting && self.plan.as_ref().is_some_and(|plan| plan.starts)
+    }
+
+    /// What is wrong with a container that was started by a move.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        let is_moved = self.is_settled() && self.plan.as_ref().is_some_and(|plan| plan.starts);
+        let observed = self.observed().filter(|_| is_moved)?;
+        if observed.run_state == RunState::Ended && observed.exit_code != 0 {
+            return Some(format!("has exited with code {}", observed.exit_code));
+        }
+        (observed.health == Health::Unhealthy).then(|| "is unhealthy".to_owned())
+    }
+
     /// How it was last seen; none before it was first made.
     #[must_use]
     pub fn observed(&self) -> Option<&ContainerStatus> {
@@ -104,7 +179,7 @@ impl Container {
     /// Its host has made it.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.is_taken() && self.report.as_ref().is_some_and(|report| report.is_created)
+        matches!(self.state(), ContainerState::Settled | ContainerState::Resuming)
     }
 
     /// Why its present host could not make or start it.
@@ -149,6 +224,8 @@ pub struct State {
     pub evictions: OrdMap<(String, String), Stored<Eviction>>,
     /// By the id that the container would have had.
     pub rejections: OrdMap<String, Stored<Rejection>>,
+    /// What does not work on each host.
+    pub faults: OrdMap<String, Stored<HostFaults>>,
     /// Names that are about to be given.
     pub claimed_names: OrdMap<String, ()>,
 }
@@ -202,6 +279,7 @@ impl State {
                     value.map(|value| Stored { index, value }),
                 );
             }
+            "faults" => put(&mut self.faults, id, read(value, index)),
             "settings" => put(&mut self.settings, id, read(value, index)),
             "strategy" => self.strategy = read(value, index).map(|stored| *stored).unwrap_or_default(),
             "scheduler" => self.scheduler = read(value, index),
@@ -232,6 +310,8 @@ impl State {
             "plan" => container.plan = read(value, index),
             "report" => container.report = read(value, index),
             "failure" => container.failure = read(value, index),
+            "handover" => container.handover = read(value, index),
+            "uploads" => container.uploads = read(value, index),
             "order" => container.order = read(value, index),
             _ => {}
         }
@@ -270,6 +350,22 @@ impl State {
         self.status
             .get(host)
             .is_some_and(|status| status.inventory.images.contains_key(image))
+    }
+
+    /// Whether every host knows [`Handover`].
+    pub(crate) fn supports_handover(&self) -> bool {
+        self.hosts
+            .values()
+            .all(|host| host.facts.contains_key(HANDOVER_FACT))
+    }
+
+    /// The containers that are in one planned move with this one, itself included.
+    pub(crate) fn moving_with<'a>(
+        &'a self,
+        container: &'a Container,
+    ) -> impl Iterator<Item = (&'a str, &'a Container)> {
+        let ids = container.plan.iter().flat_map(|plan| &plan.value.handover);
+        ids.filter_map(|id| Some((id.as_str(), self.containers.get(id)?)))
     }
 
     /// The eviction of a host's copy of a container.

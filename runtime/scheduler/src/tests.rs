@@ -2,5 +2,6 @@
 
 mod agents;
 mod cluster;
+mod handover;
 mod moves;
 mod placement;

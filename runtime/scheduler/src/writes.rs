@@ -3,7 +3,7 @@
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Order, Placement, Report, Request};
+use crate::documents::{Eviction, Order, Placement, Report, Request, Upload};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -111,6 +111,26 @@ impl Writes {
         )
     }
 
+    /// In a planned move: the new instance has to go.
+    pub(crate) fn evict_staged(&mut self, id: &str, container: &Container) -> &mut Self {
+        match container
+            .placement
+            .as_ref()
+            .filter(|_| container.is_handing_over())
+        {
+            Some(placement) => self.evict(id, placement),
+            None => self,
+        }
+    }
+
+    /// Deletes the progress of a planned move, if there is any.
+    pub(crate) fn end_handover(&mut self, id: &str, container: &Container) -> &mut Self {
+        if container.handover.is_some() {
+            self.delete(keys::container(id, "handover"));
+        }
+        self
+    }
+
     /// Removes all documents of a container.
     pub(crate) fn forget(&mut self, id: &str) -> &mut Self {
         self.0.writes.push(Write::Delete(DeleteWrite {
@@ -127,7 +147,7 @@ impl Writes {
         if let Some(report) = &container.report {
             self.evict_reported(id, report);
         }
-        self.forget(id)
+        self.evict_staged(id, container).forget(id)
     }
 
     pub(crate) fn done(&mut self) -> Transaction {
@@ -175,6 +195,19 @@ pub fn order(id: &str, container: &Container, to: &str) -> Transaction {
         .if_placed(id, container)
         .set_for(keys::container(id, "order"), &order, ORDER_TTL)
         .done()
+}
+
+/// Keeps files for the later instances of a container.
+#[must_use]
+pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
+    let key = keys::container(id, "uploads");
+    let mut uploads = container.uploads.as_deref().cloned().unwrap_or_default();
+    uploads.push(upload);
+    let mut writes = Writes::default();
+    writes
+        .if_placed(id, container)
+        .if_still(key.clone(), container.uploads.as_ref());
+    writes.set(key, &uploads).done()
 }
 
 /// What has to hold when a host registers its copy of a container.

@@ -1,6 +1,7 @@
 //! A gateway without data: it hands the requests of clients to the members of a cluster, and keeps track of these.
 
 mod forward;
+mod health;
 mod members;
 mod tunnel;
 mod upstream;
@@ -124,7 +125,9 @@ impl Proxy {
                 living.clone(),
             ));
         }
-        let tracking = tokio::spawn(members::track(members));
+        let tracking = tokio::spawn(async move {
+            tokio::join!(members::track(Arc::clone(&members)), health::monitor(members));
+        });
         Ok(Proxy {
             addrs,
             draining,

@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::statvfs::statvfs;
+
 use crate::{
     Berth, DockerCli, Finished, Lan, Leftovers, Process, Scratch, busybox_rootfs, clients, run, until,
 };
@@ -46,6 +49,53 @@ impl Hosts {
     /// When one does not start.
     #[must_use]
     pub fn start_with(berth: &Berth, flags: &[&[&str]]) -> Self {
+        Self::start_all(berth, flags, false)
+    }
+
+    /// Like [`Self::start`], with the data of each host on a tmpfs that [`Self::leave_free`] can shrink.
+    ///
+    /// # Panics
+    /// When one does not start.
+    #[must_use]
+    pub fn start_with_disks(berth: &Berth, count: u8) -> Self {
+        Self::start_all(berth, &vec![&[][..]; usize::from(count)], true)
+    }
+
+    /// Resizes the disk of a host, so that it has this much free space.
+    ///
+    /// # Panics
+    /// When the host has no disk of its own.
+    pub fn leave_free(&self, at: u8, mebibytes: u64) {
+        let disk = self.path(at, "data");
+        let usage = statvfs(&disk).unwrap();
+        // A page or two more than is used: the host goes on writing, and a tmpfs refuses a size below its content.
+        let bytes = (usage.blocks() - usage.blocks_free() + 16) * usage.block_size() + (mebibytes << 20);
+        let options = format!("size={bytes}");
+        match mount(
+            None::<&str>,
+            &disk,
+            None::<&str>,
+            MsFlags::MS_REMOUNT,
+            Some(options.as_str()),
+        ) {
+            Err(nix::errno::Errno::EINVAL) => self.leave_free(at, mebibytes),
+            result => result.unwrap(),
+        }
+    }
+
+    /// The name of the cgroup that has the containers of a host.
+    #[must_use]
+    pub fn cgroup(&self, at: u8) -> String {
+        self.host(at).scratch.name()
+    }
+
+    /// The binary that the hosts run.
+    #[must_use]
+    pub fn binary(&self) -> &Berth {
+        &self.berth
+    }
+
+    fn start_all(berth: &Berth, flags: &[&[&str]], has_disks: bool) -> Self {
         let count = u8::try_from(flags.len()).unwrap();
         let scratch = Scratch::new();
         let lan = Lan::new(&scratch, count);
@@ -60,6 +110,18 @@ impl Hosts {
                 scratch: Scratch::new(),
                 process: None,
             });
+            if has_disks {
+                let disk = hosts.path(at, "data");
+                std::fs::create_dir(&disk).unwrap();
+                mount(
+                    Some("tmpfs"),
+                    &disk,
+                    Some("tmpfs"),
+                    MsFlags::empty(),
+                    Some("size=8g,mode=700"),
+                )
+                .unwrap();
+            }
             hosts.begin_with(at, &format!("host{at}"), flags[usize::from(at)]);
             let rootfs = busybox_rootfs(hosts.path(at, "").as_path());
             let rootfs = rootfs.to_string_lossy();
@@ -202,6 +264,13 @@ impl Drop for Hosts {
         // An engine on the same data takes everything down, also after a kill.
         for (at, own) in left {
             let scratch = &self.host(at).scratch;
+            let _ = mount(
+                None::<&str>,
+                &scratch.join("data"),
+                None::<&str>,
+                MsFlags::MS_REMOUNT,
+                Some("size=8g"),
+            );
             let mut command = self
                 .berth
                 .command(&["engine", "--stop-containers", "--until-stdin-ends"]);
@@ -223,6 +292,8 @@ impl Drop for Hosts {
                 .arg("--socket")
                 .arg(scratch.join("berth.sock"));
             self.lan.on(at, || run(&mut command, PATIENCE));
+            // Only some hosts have a disk of their own.
+            let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
             let leftovers = Leftovers::of(&[&own]);
             if !std::thread::panicking() {
                 leftovers.expect_none();

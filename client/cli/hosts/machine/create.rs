@@ -59,6 +59,9 @@ impl Machines {
         if made.is_err() && args.driver != DriverName::Generic {
             // The first failure is the one to tell.
             drop(local::destroy(&machine));
+            if !machine.host.is_empty() {
+                drop(self.engine.remove_host(&machine.host, true).await);
+            }
         }
         made?;
         note(&format!(
@@ -118,8 +121,9 @@ impl Machines {
         }
         let host = host.context("the machine has joined, and does not list itself")?;
         machine.host = host;
-        self.engine.add_machine(machine).await?;
-        client_files::fetch(machine).map(drop)
+        // The record comes last: with it, the command cannot be repeated.
+        client_files::fetch(machine)?;
+        Ok(self.engine.add_machine(machine).await?)
     }
 }
 

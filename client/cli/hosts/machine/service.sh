@@ -117,6 +117,9 @@ case $action in
         ;;
     # Ends the containers, and removes their network and cgroups. Each WORD is a flag of the engine.
     clear)
+        # Otherwise the cluster would wait for this host as for an upgrade.
+        trap 'rm -f /run/berth-shutdown' EXIT
+        : > /run/berth-shutdown
         stop
         "$berth" engine --stop-containers --until-stdin-ends --listen-dns '' "$@" < /dev/null 2> /dev/null
         ;;

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, anyhow, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
 
 use super::{Machines, local};
@@ -123,7 +125,7 @@ impl<'a> Shell<'a> {
         let mut command = match &self.way {
             Way::Ssh(access) => {
                 let mut command = ssh(access, &["-T", "-o", "BatchMode=yes"]);
-                command.arg(shlex::try_join(all)?);
+                command.arg(for_any_shell(&shlex::try_join(all)?));
                 command
             }
             Way::Namespaces(pid) => {
@@ -191,6 +193,11 @@ impl<'a> Shell<'a> {
             step.map(|step| format!("\n{step}")).unwrap_or_default()
         )
     }
+}
+
+/// A POSIX command line as one that fish and csh read in the same way: it has no line break and no quote within quotes.
+fn for_any_shell(line: &str) -> String {
+    format!(r#"sh -c 'eval "$(echo {} | base64 -d)"'"#, STANDARD.encode(line))
 }
 
 fn without_greeting(output: &str) -> &str {
@@ -270,7 +277,13 @@ mod tests {
     fn the_greeting_of_a_login_shell_is_no_output_of_a_script() -> anyhow::Result<()> {
         let line = format!(
             "echo Welcome; {}",
-            shlex::try_join(["sh", "-c", AS_ROOT, "sh", "echo result"])?
+            for_any_shell(&shlex::try_join([
+                "sh",
+                "-c",
+                AS_ROOT,
+                "sh",
+                "true\necho 'result'"
+            ])?)
         );
         let output = Command::new("sh").args(["-c", &line]).output()?;
         assert_eq!(without_greeting(str::from_utf8(&output.stdout)?), "result\n");

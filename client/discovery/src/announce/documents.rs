@@ -81,6 +81,9 @@ pub struct PortDocument {
     /// That is on a bridge of its host, and counts only there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bridge: bool,
+    /// `ip:port` on the bridge, where `address` is the published one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub direct: String,
 }
 
 /// What happened to an instance.
@@ -165,7 +168,7 @@ fn document(
         id: id.to_owned(),
         host: around.hostname.to_owned(),
         engine: around.engine.to_owned(),
-        network: if ports.iter().any(|port| port.bridge) {
+        network: if ports.iter().any(|port| port.bridge || !port.direct.is_empty()) {
             around.network.to_owned()
         } else {
             String::new()
@@ -191,7 +194,12 @@ fn document(
 
 fn port(container: &Registration, endpoint: &RegisteredPort, around: HostSettings<'_>) -> PortDocument {
     let address = known_address(container, endpoint, around).unwrap_or_default();
+    let direct = endpoint
+        .address
+        .clone()
+        .filter(|own| *own != address && !around.network.is_empty());
     PortDocument {
+        direct: direct.unwrap_or_default(),
         port: endpoint.port,
         protocol: endpoint.protocol.clone(),
         // A process that is no container says itself where it is reached, and is in no network of an engine.

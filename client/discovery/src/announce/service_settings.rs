@@ -108,7 +108,9 @@ impl<'a> ServiceSettings<'a> {
             }
         }
         tags.retain(|tag| !tag.is_empty());
-        let project = self.label(COMPOSE_PROJECT_LABEL).filter(|name| !name.is_empty());
+        let project = self
+            .compose_label(COMPOSE_PROJECT_LABEL)
+            .filter(|name| !name.is_empty());
         tags.extend(
             project
                 .filter(|name| !tags.iter().any(|tag| tag == name))
@@ -165,9 +167,17 @@ impl<'a> ServiceSettings<'a> {
         self.container.labels.get(name).map(String::as_str)
     }
 
+    /// Compose also labels the images that it builds, and every container of such an image inherits that. Only the containers that
+    /// Compose creates say whether they are one-offs.
+    fn compose_label(&self, name: &str) -> Option<&'a str> {
+        let is_inherited =
+            self.label("com.docker.compose.version").is_some() && self.label(COMPOSE_ONE_OFF_LABEL).is_none();
+        self.label(name).filter(|_| !is_inherited)
+    }
+
     fn compose_service(&self) -> Option<&'a str> {
         let one_off = self.label(COMPOSE_ONE_OFF_LABEL).unwrap_or_default();
-        self.label(COMPOSE_SERVICE_LABEL)
+        self.compose_label(COMPOSE_SERVICE_LABEL)
             .filter(|_| !one_off.eq_ignore_ascii_case("true"))
     }
 }
@@ -256,6 +266,11 @@ mod tests {
         assert_eq!(name_of(&["SERVICE_TAGS=a"], &["other=b"]), Ok(None));
         let one_off = ["com.docker.compose.service=web", "com.docker.compose.oneoff=True"];
         assert_eq!(name_of(&[], &one_off), Ok(None));
+        let inherited = [
+            "com.docker.compose.service=web",
+            "com.docker.compose.version=2.26.1",
+        ];
+        assert_eq!(name_of(&[], &inherited), Ok(None));
     }
 
     #[test]

@@ -150,7 +150,11 @@ fn records<'a>(
     let found = if query.query_type == RecordType::SRV {
         ports(query, endpoints.clone(), manner)
     } else {
-        found(addresses(query, &seen(endpoints.clone(), manner), manner))
+        found(addresses(
+            query,
+            &direct(seen(endpoints.clone(), manner), manner),
+            manner,
+        ))
     };
     explained(found, endpoints, query, manner)
 }
@@ -229,6 +233,28 @@ fn seen<'a>(
         Some(ReachedPort { endpoint, host, port })
     };
     endpoints.filter_map(one).collect()
+}
+
+/// For an address record: the container's own address, where the client reaches it. The client then uses the port inside the
+/// container, so instances that publish another port are left out.
+fn direct<'a>(mut seen: Vec<ReachedPort<'a>>, manner: &QuestionContext<'_>) -> Vec<ReachedPort<'a>> {
+    let reached = |one: &ReachedPort<'_>| {
+        let own = one.endpoint.direct.filter(|_| manner.is_here)?;
+        manner
+            .reach
+            .is_none_or(|reach| reach(own) == Some(own))
+            .then_some(own.ip())
+    };
+    if seen.iter().any(|one| reached(one).is_some()) {
+        seen.retain_mut(|one| match reached(one) {
+            Some(address) => {
+                (one.host, one.port) = (Host::Address(address), one.endpoint.host_port);
+                true
+            }
+            None => one.endpoint.host_port == one.endpoint.port,
+        });
+    }
+    seen
 }
 
 fn is_port(endpoint: &Endpoint, label: &[u8]) -> bool {

@@ -52,6 +52,8 @@ pub struct Endpoint {
     pub host: Host,
     /// The port at the host.
     pub host_port: u16,
+    /// The container's own address, if it is on this host and `host` is where its port is published.
+    pub(crate) direct: Option<SocketAddr>,
     /// The address is on a bridge of its host.
     pub(super) on_bridge: bool,
     /// Its key goes unless it is renewed, as those of engines do.
@@ -294,6 +296,7 @@ impl Services {
         };
         let name = String::from_utf8_lossy(name);
         let mut told: BTreeMap<(&Host, u16), Vec<&Claim>> = BTreeMap::new();
+        let mut direct = BTreeMap::new();
         for endpoint in self
             .instances
             .called(&name)
@@ -301,9 +304,15 @@ impl Services {
         {
             let claims = told.entry((&endpoint.host, endpoint.host_port)).or_default();
             claims.push(&endpoint.claim);
+            direct.extend(
+                endpoint
+                    .direct
+                    .map(|address| ((&endpoint.host, endpoint.host_port), address)),
+            );
         }
         for (key, endpoint) in endpoints {
             let claims = told.get(&(&endpoint.host, endpoint.host_port));
+            endpoint.direct = direct.get(&(&endpoint.host, endpoint.host_port)).copied();
             let id = key.rsplit('/').next().and_then(id_of);
             let claims = claims.map_or(&[][..], Vec::as_slice);
             let claim = Claim::of(claims, id, endpoint.expires.then_some(&name));
@@ -370,6 +379,7 @@ pub(super) fn endpoint(place: &str, value: Option<&str>) -> Option<Endpoint> {
         protocol: protocol.to_owned(),
         host,
         host_port,
+        direct: None,
         on_bridge: false,
         expires: false,
         claim: Claim::default(),

@@ -9,7 +9,7 @@ use berth_wire::etcd::Node;
 use super::claims::{Claim, Holder};
 use super::copy::{Endpoint, Host, endpoint};
 use crate::announce::{HEALTHY, InstanceDocument, PortDocument};
-use crate::reach::{Leads, on_bridges_of};
+use crate::reach::{Leads, on_bridges_of, own_network};
 
 /// An instance of a service that is found.
 #[derive(Debug)]
@@ -214,5 +214,10 @@ fn place(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
     };
     endpoint.claim = Claim::new(holder, Leads::ToIt, &document.host);
     endpoint.on_bridge = port.bridge;
+    endpoint.direct = port
+        .direct
+        .parse()
+        .ok()
+        .filter(|_| document.network == own_network());
     Some(endpoint)
 }

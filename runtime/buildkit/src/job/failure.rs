@@ -46,6 +46,7 @@ impl Source {
             BuildFailure::NoDockerfile(_)
             | BuildFailure::DirectoryForDockerfile(_)
             | BuildFailure::Ignore(..)
+            | BuildFailure::Fetch(_)
             | BuildFailure::Frontend(_)
             | BuildFailure::NoTarget(_)
             | BuildFailure::UnusedArguments(_) => (None, failure.to_string()),

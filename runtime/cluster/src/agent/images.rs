@@ -1,12 +1,18 @@
 //! Images travel from host to host by their digests. No login is stored: the host that a client asked has pulled with the client's.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use berth_scheduler::{Container, Image};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::AgentState;
 use crate::error::ClusterError;
+
+/// Pause after an image could not be fetched in advance.
+const PREFETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether the engine of this host has an image of this id or name.
 async fn is_here(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
@@ -39,8 +45,25 @@ pub(super) async fn fetch(
             last = error.to_string();
         }
     }
+    agent
+        .fetching
+        .failures
+        .send_if_modified(|failures| failures.remove(&image.id).is_some());
     agent.events.note(|changed| changed.images = true);
     Ok(())
+}
+
+/// Fetches the image of a container that may move here. A failure is reported to the scheduler, which then chooses another host.
+pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Container) {
+    let Err(error) = fetch(agent, image, container).await else {
+        return;
+    };
+    tracing::debug!(image = image.name, reason = %error, "cannot fetch the image in advance");
+    agent
+        .fetching
+        .failures
+        .send_modify(|failures| drop(failures.insert(image.id.clone(), (Instant::now(), error.to_string()))));
+    sleep(PREFETCH_RETRY_INTERVAL).await;
 }
 
 /// Hosts that should have it. Those that have told so come last: their word may be old, and that of the others is not in yet.
@@ -101,14 +124,19 @@ fn familiar(name: &str) -> String {
     format!("{name}{}", if has_tag { "" } else { ":latest" })
 }
 
-/// Lets one task fetch an image at a time: the others find it there afterwards.
+/// The images that this host is fetching, or has failed to.
 #[derive(Debug, Default)]
-pub(crate) struct Fetching(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
+pub(crate) struct Fetching {
+    /// One task fetches an image at a time; the others find it there afterwards.
+    locks: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// When and why, by the image's id.
+    pub(crate) failures: watch::Sender<BTreeMap<String, (Instant, String)>>,
+}
 
 impl Fetching {
     async fn lock(&self, image: &str) -> tokio::sync::OwnedMutexGuard<()> {
         let turn = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, turn| turn.strong_count() > 0);
             let turn = all.get(image).and_then(Weak::upgrade).unwrap_or_default();
             all.insert(image.to_owned(), Arc::downgrade(&turn));

@@ -42,6 +42,9 @@ impl Observer {
         if outcome.is_touched {
             agent.events.of_container(id);
         }
+        self.local
+            .completed
+            .extend(outcome.completed.map(|index| (id.to_owned(), index)));
         if !outcome.warnings.is_empty() {
             self.warnings.insert(id.to_owned(), outcome.warnings);
         }
@@ -84,6 +87,7 @@ impl Observer {
             has_other_neighbours |= self.inspect(agent, id).await?;
         }
         if !std::mem::replace(&mut self.has_observed, true) {
+            agent.forget_shutdown()?;
             // The process has ended between the record and the create, or between the removal and the end of the record.
             for id in agent
                 .records
@@ -192,6 +196,7 @@ impl Observer {
         });
         let instance = Instance {
             generation: record.generation,
+            staged: record.staged,
             request: record.request,
             observed,
         };

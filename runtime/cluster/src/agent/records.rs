@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_discovery::announce::Fences;
-use berth_scheduler::{Placement, Request, State, fence, is_superseded};
+use berth_scheduler::{Container, Placement, Request, State, fence, is_superseded};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -27,6 +27,9 @@ pub(crate) struct Record {
     pub(crate) is_bound: bool,
     /// What a restored store is told again.
     pub(crate) request: Arc<Request>,
+    /// See [`berth_scheduler::Instance::staged`].
+    #[serde(default)]
+    pub(crate) staged: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -96,15 +99,36 @@ impl Records {
     pub(super) async fn add(
         &self,
         id: &str,
-        generation: u64,
+        container: &Container,
         request: Arc<Request>,
     ) -> Result<(), ClusterError> {
+        let placement = container.placement.as_ref();
         let record = Record {
             format: FORMAT,
-            generation,
+            generation: placement.map_or(0, |placement| placement.generation),
             is_bound: request.requirements.bound.is_some(),
+            staged: placement
+                .filter(|_| container.is_handing_over())
+                .map(|placement| placement.index),
             request,
         };
+        self.save(id, record).await
+    }
+
+    /// The planned move that a container was created for has taken effect.
+    pub(super) async fn adopt(&self, id: &str) -> Result<(), ClusterError> {
+        let Some(record) = self.get(id) else { return Ok(()) };
+        self.save(
+            id,
+            Record {
+                staged: None,
+                ..record
+            },
+        )
+        .await
+    }
+
+    async fn save(&self, id: &str, record: Record) -> Result<(), ClusterError> {
         let (name, text) = (file(id), serde_json::to_string(&record).unwrap_or_default());
         self.on_disk(move |folder| folder.write(&name, &text)).await?;
         self.all().insert(id.to_owned(), record);
@@ -147,10 +171,12 @@ impl Records {
         }
     }
 
-    /// Whether the cluster has given this host's copy of a container to another host, or removed it.
+    /// Whether this host's instance is not the one that a container's name means: it has moved away, has not arrived, or was removed.
     pub(crate) fn is_superseded(&self, state: &State, id: &str) -> bool {
-        self.get(id)
-            .is_some_and(|record| is_superseded(state, id, &self.placement(&record)))
+        let is_holder = state.containers.get(id).and_then(Container::holder) == Some(&self.host);
+        self.get(id).is_some_and(|record| {
+            record.staged.is_some() && !is_holder || is_superseded(state, id, &self.placement(&record))
+        })
     }
 
     fn placement(&self, record: &Record) -> Placement {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_scheduler::{ContainerStatus, Request, Requirements, RunState, Tie};
+use berth_scheduler::{ContainerStatus, Health, Request, Requirements, RunState, Tie};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
@@ -57,6 +57,10 @@ pub(super) fn status_of(
         networks: known.collect(),
         ports: chosen.clone(),
     };
+    let anonymous = seen
+        .mounts
+        .iter()
+        .filter(|mount| mount.kind == "volume" && is_anonymous(&mount.name));
     ContainerStatus {
         name: seen.name.trim_start_matches('/').to_owned(),
         run_state: match seen.state.status.as_str() {
@@ -70,6 +74,20 @@ pub(super) fn status_of(
         chosen_ports: chosen.into_values().collect(),
         warnings: Vec::new(),
         changes: json!(changes),
+        health: health(seen),
+        exit_code: seen.state.exit_code,
+        anonymous_volumes: anonymous.map(|mount| mount.destination.clone()).collect(),
+    }
+}
+
+fn health(seen: &ContainerInspect) -> Health {
+    let check = seen.state.health.as_ref().filter(|_| seen.state.running);
+    match check.map(|health| health.status.as_str()) {
+        _ if seen.state.restarting => Health::Unhealthy,
+        Some("starting") => Health::Starting,
+        Some("healthy") => Health::Healthy,
+        Some("unhealthy") => Health::Unhealthy,
+        Some(_) | None => Health::Unchecked,
     }
 }
 

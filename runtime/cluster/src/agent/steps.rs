@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::{Container, Request};
 use serde_json::Value;
 
@@ -27,6 +29,13 @@ pub(super) async fn create(
     container: &Container,
 ) -> Result<Vec<String>, ClusterError> {
     let request = request_of(container)?;
+    if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
+        // It stayed here when this host left the cluster earlier, and is not the agent's to replace.
+        return Err(ClusterError::unavailable(format!(
+            "{} has a container of its own with this id",
+            agent.identity.name()
+        )));
+    }
     let mut body = request.create.clone();
     let ours = body
         .as_object_mut()
@@ -50,11 +59,7 @@ pub(super) async fn create(
     for volume in request.volumes.values() {
         agent.engines.local().create_volume(volume).await?;
     }
-    let generation = container
-        .placement
-        .as_ref()
-        .map_or(0, |placement| placement.generation);
-    agent.records.add(id, generation, Arc::clone(request)).await?;
+    agent.records.add(id, container, Arc::clone(request)).await?;
     let view = agent.store.snapshot();
     agent.records.publish(&view);
     let options = CreateOptions {
@@ -63,7 +68,21 @@ pub(super) async fn create(
         image_id: &request.image.id,
         platform: ours["Platform"].as_str().unwrap_or_default(),
     };
-    match agent.engines.local().create_container(&options, &body).await {
+    let created = async {
+        let warnings = agent.engines.local().create_container(&options, &body).await?;
+        for upload in container.uploads.iter().flat_map(|uploads| uploads.iter()) {
+            let archive = STANDARD
+                .decode(&upload.archive)
+                .map_err(|error| ClusterError::internal("reading copied files", &error))?;
+            agent
+                .engines
+                .local()
+                .upload(id, &upload.query, archive.into())
+                .await?;
+        }
+        Ok(warnings)
+    };
+    match created.await {
         Ok(warnings) => Ok(warnings),
         Err(error) => remove(agent, id).await.and(Err(error)),
     }

@@ -6,7 +6,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use berth_scheduler::{explain, explain_rejection, keys, order, rebalance};
 use berth_sdk::SetOptions;
-use berth_wire::cluster::{HostSettings, MoveRow, Strategy};
+use berth_wire::cluster::{HostRow, HostSettings, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde_json::json;
 
@@ -110,8 +110,26 @@ pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<
         if rows.is_empty() {
             rows.extend(explain_rejection(&view, &name));
         }
+        let hosts = joined.rows_with_votes().await;
+        for row in rows
+            .iter_mut()
+            .filter(|row| row.fail_over.starts_with("it moves"))
+        {
+            if !has_majority_without(&hosts, &row.host) {
+                "it waits for that host: without it the store has no majority".clone_into(&mut row.fail_over);
+            }
+        }
     }
     respond(&rows)
+}
+
+/// True also if the votes are not known.
+fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
+    let voters = || hosts.iter().filter(|row| row.has_vote == Some(true));
+    let left = voters()
+        .filter(|row| row.silent.is_none() && row.host.name != lost)
+        .count();
+    voters().count() == 0 || 2 * left > voters().count()
 }
 
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {

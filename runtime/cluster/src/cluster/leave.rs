@@ -75,9 +75,19 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
-        if joined.identity.is_duplicate() {
-            // The original has them. Here they would run a second time, under the same ids.
-            for id in joined.agent.records.ids() {
+        // A duplicate's containers are its original's, and a staged one is still another host's. Here they would run a second time.
+        let view = joined.store.snapshot();
+        for id in joined.agent.records.ids() {
+            let is_staged = joined
+                .agent
+                .records
+                .get(&id)
+                .is_some_and(|record| record.staged.is_some());
+            let is_elsewhere = view
+                .containers
+                .get(&id)
+                .is_some_and(|one| one.holder() != Some(&joined.identity.id));
+            if joined.identity.is_duplicate() || is_staged && is_elsewhere {
                 crate::agent::steps::remove(&joined.agent, &id).await?;
             }
         }
@@ -218,13 +228,22 @@ fn delete_tree(key: String) -> Write {
 async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> bool) -> Result<(), SdkError> {
     let state = Confirmed::read(store).await?;
     let containers = state.containers.iter();
-    let kept = containers.filter(|(id, container)| container.host() == Some(host) && keeps(id));
+    let kept = containers.filter(|(id, container)| {
+        // In a planned move the old host still has the container.
+        let owner = if container.is_handing_over() {
+            container.holder()
+        } else {
+            container.host()
+        };
+        owner == Some(host) && keeps(id)
+    });
     let mut writes: Vec<Write> = kept.map(|(id, _)| delete_tree(key("containers", id))).collect();
     // The host's document goes last: the scheduler moves the containers of a host without one.
     for (kind, exists) in [
         ("leases", state.leases.contains_key(host)),
         ("status", state.status.contains_key(host)),
         ("settings", state.settings.contains_key(host)),
+        ("faults", state.faults.contains_key(host)),
         ("hosts", state.hosts.contains_key(host)),
     ] {
         writes.extend(exists.then(|| Write::delete(key(kind, host))));

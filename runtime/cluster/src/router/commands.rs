@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Container, RunState, retire};
+use berth_scheduler::{Container, ContainerState, RunState, retire};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::find::is_stray;
 use super::head::Head;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::status::is_reported;
@@ -34,9 +35,10 @@ impl Router {
         self.store.view.borrow().containers.get(id).cloned()
     }
 
-    /// Whether the cluster may move a container, as far as this host can know.
-    fn is_placed(&self, id: &str) -> bool {
-        self.placed(id).is_some() || self.agent.records.get(id).is_some()
+    /// Whether the cluster may move a host's container, as far as this host can know.
+    fn is_placed(&self, host: &str, id: &str) -> bool {
+        let is_recorded = host == self.identity.id && self.agent.records.get(id).is_some();
+        is_recorded || self.placed(id).is_some() && !is_stray(&self.store.snapshot(), host, id)
     }
 
     /// The error for a command that `host` has carried out, and that the store has not recorded.
@@ -75,7 +77,7 @@ impl Router {
     pub(super) async fn stop(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
         let (mut host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        if !self.is_placed(&id) {
+        if !self.is_placed(&host, &id) {
             return Ok(Route::Forward(host, target));
         }
         let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
@@ -123,7 +125,8 @@ impl Router {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         // The engine has the error message for a body that is no object.
-        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&id), serde_json::from_slice(body)) else {
+        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, &id), serde_json::from_slice(body))
+        else {
             return Ok(Route::Forward(host, target));
         };
         let response = self
@@ -149,12 +152,14 @@ impl Router {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         // With `link` the request removes a link, and no container.
-        if !self.is_placed(&id) || head.flag("link") {
+        if !self.is_placed(&host, &id) || head.flag("link") {
             return Ok(Route::Forward(host, target));
         }
         let view = self.store.snapshot();
         let is_silent = host != self.identity.id && !view.is_ready(&host);
-        let is_moving = self.placed(&id).is_some_and(|one| !one.is_settled());
+        let is_moving = self
+            .placed(&id)
+            .is_some_and(|one| one.state() != ContainerState::Settled);
         if (is_silent || is_moving) && !head.flag("force") {
             let host = view.host_name(&host);
             return Err(ClusterError::unavailable(if is_silent {
@@ -199,7 +204,7 @@ impl Router {
     }
 
     /// Removes a container from the store, wherever it is by now; false if that is not confirmed in time.
-    async fn retire(&self, id: &str) -> bool {
+    pub(super) async fn retire(&self, id: &str) -> bool {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {
             while let Some(container) = self.placed(id) {

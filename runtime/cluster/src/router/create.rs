@@ -1,6 +1,7 @@
 //! New containers at the cluster's socket: the request goes to the store, the scheduler finds a host, and the client has its answer
 //! when that host has made the container.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait until the host has made it: it may have to fetch a large image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Unreachable hosts that one request passes over.
+const MAX_AVOIDED: usize = 3;
 
 impl Router {
     pub(super) async fn create(self: &Arc<Self>, head: &Head, body: &[u8]) -> Result<Route, ClusterError> {
@@ -53,9 +56,7 @@ impl Router {
         request.asked.clone_from(&self.identity.id);
         request.image = image;
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
-        let id = random_id()? + &random_id()?;
-        self.submit(&id, &request).await?;
-        let (host, more) = self.until_created(&id).await?;
+        let (id, host, more) = self.place(&request).await?;
         warnings.extend(more);
         if host != self.identity.id {
             self.remove_placeholders(&request).await;
@@ -64,6 +65,33 @@ impl Router {
             StatusCode::CREATED,
             json!({ "Id": id, "Warnings": warnings }),
         ))
+    }
+
+    /// Has a host create the container; returns its id, the host and the engine's warnings. The client's next request needs that
+    /// host, so one that turns out to be unreachable is reported to the scheduler, and the container is placed again.
+    async fn place(&self, request: &Request) -> Result<(String, String, Vec<String>), ClusterError> {
+        let mut avoided = BTreeSet::new();
+        loop {
+            let id = random_id()? + &random_id()?;
+            self.submit(&id, request).await?;
+            let (host, warnings) = self.until_created(&id).await?;
+            let may_move =
+                request.pins.is_empty() && avoided.len() < MAX_AVOIDED && avoided.insert(host.clone());
+            if !may_move || self.engines.connect(&host).await.is_ok() {
+                return Ok((id, host, warnings));
+            }
+            let is_reported = |view: &View| {
+                view.faults
+                    .get(&self.identity.id)?
+                    .unreachable
+                    .contains(&host)
+                    .then_some(())
+            };
+            self.store.until(WRITE_TIMEOUT, is_reported).await;
+            if !self.retire(&id).await {
+                return Err(self.no_majority("no response in time").await);
+            }
+        }
     }
 
     async fn submit(&self, id: &str, request: &Request) -> Result<(), ClusterError> {

@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::head::{API_VERSION, Head};
-use super::{Router, respond_with_error};
+use super::head::Head;
+use super::{Route, Router};
 use crate::error::ClusterError;
 
 /// Events on their way to a client that reads slowly; then the hosts wait.
@@ -31,7 +31,7 @@ const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
     /// Ends when all hosts have said everything, which they do if the client named an end.
-    pub(super) async fn events(self: &Arc<Self>, head: &Head, mut client: UnixStream) -> io::Result<()> {
+    pub(super) async fn events(self: &Arc<Self>, head: &Head, client: &mut UnixStream) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(WAITING);
         // Dropping it ends the streams.
         let mut streams = JoinSet::new();
@@ -44,23 +44,22 @@ impl Router {
             .await
         {
             Ok(response) if response.status.is_client_error() => {
-                return super::respond(
-                    &mut client,
-                    response.status,
-                    &response.document::<Value>().unwrap_or_default(),
-                )
-                .await;
+                let route = Route::Respond(response.status, response.document().unwrap_or_default());
+                return self.carry_out(&head.closing(), client, Ok(route)).await.map(drop);
             }
             Ok(_) => {}
-            Err(error) => return respond_with_error(&mut client, &error).await,
+            Err(error) => {
+                return self
+                    .carry_out(&head.closing(), client, Err(error))
+                    .await
+                    .map(drop);
+            }
         }
         streams.spawn(Arc::clone(self).follow_hosts(head.clone(), sender));
-        let begin = format!(
-            "HTTP/1.1 200 OK\r\nApi-Version: {API_VERSION}\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\
-             Connection: close\r\n\r\n"
-        );
+        let begin = self.response_head(http::StatusCode::OK)
+            + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
         client.write_all(begin.as_bytes()).await?;
-        let disconnected = super::forward::disconnected(&client)?;
+        let disconnected = super::forward::disconnected(client)?;
         let sending = async {
             while let Some(event) = events.recv().await {
                 let event: String = event;

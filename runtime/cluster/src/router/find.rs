@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use berth_scheduler::Container;
 use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
 
@@ -27,6 +28,15 @@ fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, refe
         .and_then(|name| name.strip_suffix('.'));
     !reference.is_empty() && names.any(|name| name == reference || Some(name) == of_host)
         || reference.len() >= PREFIX && id.starts_with(reference)
+}
+
+/// Whether a host has a container under the id of one that the cluster has elsewhere: it kept that when it left the cluster, and has
+/// joined again. Such a container belongs to the host's own socket.
+pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
+    let is_elsewhere = |one: &Container| one.is_settled() && one.host() != Some(host);
+    view.containers.get(id).is_some_and(is_elsewhere)
+        && view.eviction(host, id).is_none()
+        && view.is_ready(host)
 }
 
 impl Router {
@@ -125,7 +135,11 @@ impl Router {
                 ) && also(one)
             })
             .filter(|(host, one)| {
-                !view.containers.contains_key(&one.id) && view.eviction(&host.id, &one.id).is_none()
+                // A report may be old, so a stray counts only under its name with that of its host.
+                let is_stray =
+                    reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &one.id);
+                is_stray
+                    || !view.containers.contains_key(&one.id) && view.eviction(&host.id, &one.id).is_none()
             });
         let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;
         Some((host.id.clone(), container.id.clone()))

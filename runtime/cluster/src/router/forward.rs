@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::WriteHalf;
 use tokio::time::{Instant, sleep};
 
+use super::head::Head;
 use crate::transport::tls::Duplex;
 
 /// How often a silent client is checked for having disconnected.
@@ -22,10 +23,12 @@ const HEAD_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const HEAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A longer response head is forwarded like any other bytes.
 const MAX_HEAD_BYTES: u64 = 64 << 10;
+const BUFFER_BYTES: usize = 32 << 10;
+const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
 /// Sends the request's `head` to the engine, then everything that follows in both directions.
 pub(super) async fn forward(
-    mut client: UnixStream,
+    client: &mut UnixStream,
     mut engine: Box<dyn Duplex>,
     head: &[u8],
     is_upgrade: bool,
@@ -39,19 +42,82 @@ pub(super) async fn forward(
         };
         return tokio::try_join!(upload, download(from_engine, to_client)).map(drop);
     }
-    let disconnected = disconnected(&client)?;
+    let disconnected = disconnected(client)?;
     tokio::select! {
-        copied = copy_bidirectional(&mut client, &mut engine) => copied.map(drop),
+        copied = copy_bidirectional(client, &mut engine) => copied.map(drop),
         () = disconnected => Ok(()),
     }
+}
+
+/// Forwards a request that was read whole, and its response. True if the client can tell where that has ended, and may send another.
+pub(super) async fn exchange(
+    client: &mut UnixStream,
+    mut engine: Box<dyn Duplex>,
+    request: &Head,
+    target: &str,
+) -> io::Result<bool> {
+    engine.write_all(&request.with_target(target)).await?;
+    let (disconnected, mut engine) = (
+        disconnected(client)?,
+        BufReader::with_capacity(BUFFER_BYTES, engine),
+    );
+    let response = async {
+        let head = read_head(&mut engine).await?;
+        let lines = || head.split_inclusive(|byte| *byte == b'\n');
+        let header = |name: &str| {
+            lines().find_map(|line| {
+                Some(
+                    str::from_utf8(line)
+                        .ok()?
+                        .to_ascii_lowercase()
+                        .strip_prefix(name)?
+                        .trim()
+                        .to_owned(),
+                )
+            })
+        };
+        let has_no_body = request.method == "HEAD" || matches!(head.get(9..12), Some(b"204" | b"304"));
+        let length = has_no_body
+            .then_some(0)
+            .or_else(|| header("content-length:")?.parse::<usize>().ok());
+        let is_chunked = length.is_none() && header("transfer-encoding:").is_some();
+        let is_delimited = is_chunked || length.is_some();
+        let kept =
+            lines().filter(|line| !(is_delimited && line.to_ascii_lowercase().starts_with(b"connection:")));
+        client.write_all(&kept.collect::<Vec<_>>().concat()).await?;
+        // The engine closes its connection after the response, also when it dies in the middle.
+        let (mut count, mut tail) = (0, Vec::new());
+        while length != Some(count) {
+            let bytes = engine.fill_buf().await?;
+            let read = bytes.len();
+            if read == 0 {
+                return Ok(is_chunked && tail.ends_with(LAST_CHUNK));
+            }
+            client.write_all(bytes).await?;
+            tail.extend_from_slice(&bytes[read.saturating_sub(LAST_CHUNK.len())..]);
+            tail.drain(..tail.len().saturating_sub(LAST_CHUNK.len()));
+            count += read;
+            engine.consume(read);
+        }
+        Ok(!head.is_empty())
+    };
+    tokio::select! {
+        is_complete = response => is_complete,
+        () = disconnected => Ok(false),
+    }
+}
+
+async fn read_head(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let (mut limited, mut head) = (engine.take(MAX_HEAD_BYTES), Vec::new());
+    while !head.ends_with(b"\r\n\r\n") && limited.read_until(b'\n', &mut head).await? > 0 {}
+    Ok(head)
 }
 
 /// Forwards an upgrade response. The stream follows only when the client has read the head: docker-py reads ahead, and drops
 /// the output that arrives together with the head. The engine does the same, but its client is this relay.
 async fn download(engine: impl AsyncRead + Unpin, mut client: WriteHalf<'_>) -> io::Result<()> {
     let mut engine = BufReader::new(engine);
-    let (mut limited, mut head) = ((&mut engine).take(MAX_HEAD_BYTES), Vec::new());
-    while !head.ends_with(b"\r\n\r\n") && limited.read_until(b'\n', &mut head).await? > 0 {}
+    let head = read_head(&mut engine).await?;
     client.write_all(&head).await?;
     let deadline = Instant::now() + HEAD_READ_TIMEOUT;
     while berth_exec::unread(client.as_ref()).is_ok_and(|bytes| bytes > 0) && Instant::now() < deadline {
@@ -85,7 +151,7 @@ mod tests {
         let head = b"HTTP/1.1 101 UPGRADED\r\nUpgrade: tcp\r\n\r\n";
         engine.write_all(&[&head[..], b"output"].concat()).await?;
         engine.shutdown().await?;
-        tokio::spawn(forward(near, Box::new(far), b"request", true));
+        tokio::spawn(async move { forward(&mut { near }, Box::new(far), b"request", true).await });
         // A slow client: the relay has had the time to send everything.
         client.readable().await?;
         sleep(20 * HEAD_POLL_INTERVAL).await;

@@ -27,6 +27,8 @@ pub(super) struct Head {
     headers: Vec<(String, Vec<u8>)>,
     /// What came behind the head.
     rest: BytesMut,
+    /// The whole request was read, and the connection is kept for another one.
+    pub(super) is_reusable: bool,
 }
 
 fn malformed(why: impl ToString) -> io::Error {
@@ -34,20 +36,53 @@ fn malformed(why: impl ToString) -> io::Error {
 }
 
 impl Head {
-    /// Reads one; `None` if the client leaves without a word.
-    pub(super) async fn read(client: &mut UnixStream) -> io::Result<Option<Head>> {
-        let mut bytes = BytesMut::with_capacity(4096);
+    /// Reads one, of which `bytes` have arrived already; `None` if the client closes the connection instead.
+    pub(super) async fn read(client: &mut UnixStream, mut bytes: BytesMut) -> io::Result<Option<Head>> {
+        bytes.reserve(4096);
         loop {
-            if client.read_buf(&mut bytes).await? == 0 {
-                return Ok(None);
-            }
             if let Some(head) = Self::parse(&bytes)? {
                 return Ok(Some(head));
             }
             if bytes.len() > MAX_HEAD_BYTES {
                 return Err(malformed("the head of the request is too long"));
             }
+            if client.read_buf(&mut bytes).await? == 0 {
+                return Ok(None);
+            }
         }
+    }
+
+    /// Reads the body of a request after which the connection can be kept. Returns what the client has sent beyond it.
+    pub(super) async fn prepare_reuse(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
+        // Older clients take the connection over on these routes without asking for an upgrade.
+        let segments = self.segments();
+        let is_stream = matches!(&segments[..], [kind, _, action, ..] if action == "attach" || kind == "exec" && action == "start");
+        let is_closing = self
+            .header("connection")
+            .is_some_and(|value| value.eq_ignore_ascii_case(b"close"));
+        let is_open_ended =
+            self.header("transfer-encoding").is_some() || self.content_length() > MAX_BODY_BYTES;
+        if is_stream || is_closing || is_open_ended || self.is_upgrade() {
+            return Ok(BytesMut::new());
+        }
+        let length = self.read_body(client).await?.len();
+        self.is_reusable = true;
+        Ok(self.rest.split_off(length))
+    }
+
+    /// The same request, after whose response the connection is closed.
+    pub(super) fn closing(&self) -> Self {
+        Self {
+            is_reusable: false,
+            ..self.clone()
+        }
+    }
+
+    fn content_length(&self) -> usize {
+        let length = self
+            .header("content-length")
+            .and_then(|value| str::from_utf8(value).ok());
+        length.and_then(|length| length.trim().parse().ok()).unwrap_or(0)
     }
 
     fn parse(bytes: &BytesMut) -> io::Result<Option<Head>> {
@@ -58,15 +93,21 @@ impl Head {
         };
         let mut rest = bytes.clone();
         rest.advance(length);
+        let mut headers: Vec<(String, Vec<u8>)> = request
+            .headers
+            .iter()
+            .map(|header| (header.name.to_owned(), header.value.to_vec()))
+            .collect();
+        if request.version == Some(0) {
+            // HTTP/1.0 has one request for each connection.
+            headers.insert(0, ("Connection".to_owned(), b"close".to_vec()));
+        }
         Ok(Some(Head {
             method: request.method.unwrap_or_default().to_owned(),
             target: request.path.unwrap_or_default().to_owned(),
-            headers: request
-                .headers
-                .iter()
-                .map(|header| (header.name.to_owned(), header.value.to_vec()))
-                .collect(),
+            headers,
             rest,
+            is_reusable: false,
         }))
     }
 
@@ -127,7 +168,7 @@ impl Head {
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
     }
 
-    fn query(&self) -> &str {
+    pub(super) fn query(&self) -> &str {
         self.target.split_once('?').map_or("", |(_, query)| query)
     }
 
@@ -175,15 +216,22 @@ impl Head {
 
     /// Reads the whole body, which also stays where it is.
     pub(super) async fn read_body(&mut self, client: &mut UnixStream) -> io::Result<Bytes> {
+        let body = self.read_body_up_to(client, MAX_BODY_BYTES).await?;
+        body.ok_or_else(|| malformed("the body of the request is too long"))
+    }
+
+    /// The same; none for a longer body, which can still be forwarded.
+    pub(super) async fn read_body_up_to(
+        &mut self,
+        client: &mut UnixStream,
+        limit: usize,
+    ) -> io::Result<Option<Bytes>> {
         if self.header("expect").is_some() {
             self.headers
                 .retain(|(name, _)| !name.eq_ignore_ascii_case("expect"));
             client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
-        let length = self
-            .header("content-length")
-            .and_then(|value| str::from_utf8(value).ok());
-        let length: usize = length.and_then(|length| length.trim().parse().ok()).unwrap_or(0);
+        let length = self.content_length();
         let is_chunked = self.header("transfer-encoding").is_some();
         loop {
             let body = if is_chunked {
@@ -192,10 +240,10 @@ impl Head {
                 self.rest.get(..length).map(<[u8]>::to_vec)
             };
             if let Some(body) = body {
-                return Ok(body.into());
+                return Ok((body.len() <= limit).then(|| body.into()));
             }
-            if length.max(self.rest.len()) > MAX_BODY_BYTES {
-                return Err(malformed("the body of the request is too long"));
+            if length.max(self.rest.len()) > limit {
+                return Ok(None);
             }
             self.rest.reserve(self.rest.len());
             if client.read_buf(&mut self.rest).await? == 0 {

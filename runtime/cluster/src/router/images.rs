@@ -61,6 +61,17 @@ impl Router {
         }
     }
 
+    /// See [`crate::Cluster::fetch_image`].
+    pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<String>, ClusterError> {
+        let Some((host, image)) = self.current_image(name).await? else {
+            return Ok(None);
+        };
+        if self.engines.local().image(&image.id).await?.is_none() {
+            self.engines.local().copy_image(&host, &image.id).await?;
+        }
+        Ok(Some(image.id))
+    }
+
     /// The image that a name means, and a host that has it: of the images with that name on the hosts that answer, the one that
     /// was tagged last.
     pub(super) async fn current_image(

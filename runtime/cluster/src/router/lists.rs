@@ -8,6 +8,7 @@ use berth_wire::cluster::HostDocument;
 use http::StatusCode;
 use serde_json::{Value, json};
 
+use super::find::is_stray;
 use super::head::Head;
 use super::merge::{self, Rows};
 use super::{Responses, Route, Router};
@@ -95,6 +96,7 @@ impl Router {
             let others = json!(filters).to_string();
             head.with_parameter("filters", if filters.is_empty() { "" } else { &others })
         };
+        let before = self.store.snapshot();
         let mut responses = self.ask_all(&target).await;
         if let Some(error) = local_error(&responses) {
             return Ok(error);
@@ -108,7 +110,13 @@ impl Router {
                 Ok(response) => rows(response),
                 Err(_) => self.last_known(host, head.flag("all"), &filters),
             };
-            rows.retain(|row| !is_replaced(&view, &host.id, row["Id"].as_str().unwrap_or_default()));
+            rows.retain(|row| {
+                let id = row["Id"].as_str().unwrap_or_default();
+                // The instance of a move that ended during this request is no stray.
+                let is_stray =
+                    response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
+                is_stray || !is_replaced(&view, &host.id, id)
+            });
             for row in uncreated(&view, &host.id) {
                 if merge::fits(&row, head.flag("all"), &filters)
                     && rows.iter().all(|known| known["Id"] != row["Id"])

@@ -5,12 +5,13 @@ use std::time::Duration;
 use berth_wire::docker::{
     ContainerInspect, ContainerSummary, CreateResponse, ImageInspect, ImageSummary, NetworkResource,
 };
+use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::engines::Engines;
-use super::http::{BufferedResponse, encode, hand_over, image_path};
+use super::http::{BufferedResponse, ask, encode, hand_over, image_path};
 use crate::error::ClusterError;
 
 /// How long another host may take to respond about one object. A busy host must not be taken for one that lacks it.
@@ -112,6 +113,19 @@ impl Engine<'_> {
         );
         let response = self.post(&target, body).await?;
         Ok(response.document::<CreateResponse>().unwrap_or_default().warnings)
+    }
+
+    /// Extracts an archive in a container.
+    pub(crate) async fn upload(self, id: &str, query: &str, archive: Bytes) -> Result<(), ClusterError> {
+        let (engine, target) = (
+            self.engines.connect(self.host).await?,
+            format!("/containers/{id}/archive?{query}"),
+        );
+        let response = ask(engine, Method::PUT, &target, archive, CHANGE_TIMEOUT).await;
+        response
+            .map_err(|error| ClusterError::internal("copying files", &error))?
+            .success()
+            .map(drop)
     }
 
     pub(crate) async fn start(self, id: &str) -> Result<(), ClusterError> {

@@ -1,6 +1,6 @@
 //! Calls of the engine of any host: of this one by its socket, of the others by their entrances.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,6 +81,8 @@ pub(crate) struct Engines {
     transport: Arc<PeerTransport>,
     view: watch::Receiver<Arc<View>>,
     pub(crate) kept: KeptConnections,
+    /// Hosts that had their lease when the last connection to them failed.
+    pub(crate) unreachable: watch::Sender<BTreeSet<String>>,
 }
 
 impl Engines {
@@ -96,6 +98,7 @@ impl Engines {
             transport,
             view,
             kept: KeptConnections::default(),
+            unreachable: watch::Sender::default(),
         }
     }
 
@@ -119,6 +122,14 @@ impl Engines {
             // It has its lease, and may only be busy.
             called = self.transport.call(&endpoint, Purpose::Engine).await;
         }
+        let is_unreachable = called.is_err() && self.view.borrow().is_ready(id);
+        self.unreachable.send_if_modified(|hosts| {
+            if is_unreachable {
+                hosts.insert(id.to_owned())
+            } else {
+                hosts.remove(id)
+            }
+        });
         match called {
             Ok(engine) => Ok(Box::new(engine)),
             Err(error) => Err(ClusterError::unavailable(format!(

@@ -29,7 +29,10 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body
     if params.flag("squash") {
         return Err(Failure::Unsupported("squashing the layers of a build"));
     }
-    let build = request_of(params, request.headers())?;
+    let build = BuildRequest {
+        image_source: super::hosts::image_source(api, params),
+        ..request_of(params, request.headers())?
+    };
     if params.text("version") == buildkit::VERSION {
         return buildkit::build(api, params, build).await;
     }
@@ -54,6 +57,7 @@ fn request_of(params: &Params, headers: &HeaderMap) -> Result<BuildRequest, Fail
     let secrets = header(SECRETS);
     let dockerfile = params.text("dockerfile");
     Ok(BuildRequest {
+        image_source: None,
         dockerfile: if dockerfile.is_empty() {
             "Dockerfile"
         } else {

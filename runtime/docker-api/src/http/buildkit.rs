@@ -63,10 +63,11 @@ fn line(news: News, is_quiet: bool) -> ProgressMessage {
 }
 
 /// Turns the connection into one for gRPC, on which the client asks.
-pub(super) fn grpc(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
+pub(super) fn grpc(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
+    let image_source = super::hosts::image_source(api, params);
     let buildkit = api.buildkit.clone();
     turned(api, request, async move |connection| {
-        buildkit.serve(connection).await
+        buildkit.serve(connection, image_source).await
     })
 }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
+use berth_engine::ImageSource;
 use http::{Request, StatusCode};
 
-use super::{Api, ApiResult, json, unsupported};
+use super::{Api, ApiResult, Params, json, unsupported};
 use crate::error::Failure;
 
 /// What an engine without a store in its process says.
@@ -38,4 +39,12 @@ pub(super) async fn answer(api: &Arc<Api>, path: &[&str], request: Request<Body>
         Some((status, document)) => json(status, &document),
         None => Err(unsupported(method.as_str(), path)),
     }
+}
+
+/// The images of all hosts, for a build that has come through the cluster socket.
+pub(super) fn image_source(api: &Api, params: &Params) -> Option<Arc<dyn ImageSource>> {
+    api.hosts
+        .as_ref()
+        .filter(|_| params.flag("berth-cluster"))
+        .map(|hosts| hosts.image_source())
 }

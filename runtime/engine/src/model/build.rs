@@ -6,6 +6,9 @@ mod stages;
 mod variables;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::pin::Pin;
+use std::sync::Arc;
 
 use berth_images::{DockerfileError, IgnoreError, Instruction};
 use berth_registry::Credentials;
@@ -47,7 +50,18 @@ pub struct BuildRequest {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Names that mean a folder or another image.
     pub contexts: BTreeMap<String, NamedContext>,
+    /// Asked first for the images that the build names.
+    pub image_source: Option<Arc<dyn ImageSource>>,
 }
+
+/// Images outside of this engine: those of the other hosts of a cluster.
+pub trait ImageSource: Debug + Send + Sync {
+    /// Brings the image that a name means into this engine, and returns its id. None if the name means no image.
+    fn fetch<'a>(&'a self, name: &'a str) -> FetchedImage<'a>;
+}
+
+/// See [`ImageSource::fetch`]; an error is a message for the client.
+pub type FetchedImage<'a> = Pin<Box<dyn Future<Output = Result<Option<String>, String>> + Send + 'a>>;
 
 /// Why there is no image.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +81,9 @@ pub enum BuildFailure {
     /// It is written for something else.
     #[error("# syntax={0}: only docker/dockerfile is understood here")]
     Frontend(String),
+    /// Another host has an image, and it could not be copied.
+    #[error("{0}")]
+    Fetch(String),
     /// No stage has this name.
     #[error("failed to reach build target {0} in Dockerfile")]
     NoTarget(String),
@@ -124,6 +141,7 @@ impl BuildFailure {
             | Self::DirectoryForDockerfile(_)
             | Self::Dockerfile(..)
             | Self::Ignore(..)
+            | Self::Fetch(_)
             | Self::Frontend(_)
             | Self::NoTarget(_)
             | Self::UnusedArguments(_)

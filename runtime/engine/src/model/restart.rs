@@ -11,6 +11,9 @@ const LONGEST_DELAY: u64 = 60_000;
 /// The same after a start that failed. That costs little, and what it failed of may be over soon: a full disk, a missing file.
 const LONGEST_DELAY_OF_STARTS: u64 = 15_000;
 
+/// The wait while the cluster does not let it start.
+const FENCED_DELAY: u64 = 2_000;
+
 /// A run of this length ends a series of failures, in nanoseconds.
 const LASTING: i64 = 10_000_000_000;
 
@@ -57,6 +60,8 @@ pub(crate) struct Restarts {
     failed: bool,
     /// The last start came to nothing.
     unstarted: bool,
+    /// The cluster has ended the last run or refused the last start, which is not the container's failure.
+    fenced: bool,
 }
 
 impl Restarts {
@@ -68,6 +73,7 @@ impl Restarts {
             held: false,
             failed: false,
             unstarted: false,
+            fenced: false,
         }
     }
 
@@ -118,6 +124,11 @@ impl Restarts {
         self.unstarted = true;
     }
 
+    /// A fenced container starts again whatever its policy says, and the attempts are not counted.
+    pub(crate) fn set_fenced(&mut self, fenced: bool) {
+        self.fenced = fenced;
+    }
+
     /// Whether there is to be another start.
     pub(crate) fn goes_on(&self) -> bool {
         let wanted = match self.policy {
@@ -125,13 +136,16 @@ impl Restarts {
             Policy::Always | Policy::UnlessStopped => true,
             Policy::OnFailure(limit) => self.failed && (limit == 0 || self.count < limit),
         };
-        wanted && !self.held
+        (wanted || self.fenced) && !self.held
     }
 
     /// The wait before the next start in milliseconds, if there is to be one.
     pub(crate) fn next(&mut self) -> Option<u64> {
         if !self.goes_on() {
             return None;
+        }
+        if self.fenced {
+            return Some(FENCED_DELAY);
         }
         let longest = if self.unstarted {
             LONGEST_DELAY_OF_STARTS

@@ -15,6 +15,10 @@ pub trait StartGate: Debug + Send + Sync {
     /// The engine wants to start this container. `None` lets it start at once.
     fn hold(&self, id: &str) -> Option<Verdict>;
 
+    /// Whether a container that does not run starts with the engine although its restart policy does not say so. `was_interrupted`:
+    /// it ran when the engine was last there, and did not end well.
+    fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool;
+
     /// The engine has started it, or will not.
     fn passed(&self, id: &str);
 

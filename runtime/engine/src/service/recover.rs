@@ -86,12 +86,8 @@ pub(crate) fn recover(
         let auto_remove = container.host_config.auto_remove;
         if is_step || stopped && (half_gone || must_go(container.run.status, auto_remove, &before)) {
             found.to_remove.push(container.id.clone());
-        } else if stopped && container.run.started_at != 0 {
-            let run = &container.run;
-            let policy = Policy::of(&container.host_config.restart_policy);
-            if policy.starts_with_engine(run.held, restarting || was_running, run.exit_code) {
-                found.due.push(container.id.clone());
-            }
+        } else if stopped && is_due(&container, restarting || was_running, actions) {
+            found.due.push(container.id.clone());
         }
         found.names.take(&container.name, &container.id);
         found
@@ -104,6 +100,18 @@ pub(crate) fn recover(
     }
     strays(adopted, actions, &mut found);
     Ok(found)
+}
+
+/// Whether a container that does not run starts with the engine. `ran`: it did when the engine was last there.
+fn is_due(container: &Container, ran: bool, actions: &Actions) -> bool {
+    let (run, policy) = (&container.run, Policy::of(&container.host_config.restart_policy));
+    let gate = actions.shared.gate.as_ref().filter(|_| !run.held);
+    let resumes = || {
+        gate.is_some_and(|gate| {
+            gate.resumes(&container.id, ran && run.exit_code != 0, policy != Policy::Never)
+        })
+    };
+    run.started_at != 0 && (policy.starts_with_engine(run.held, ran, run.exit_code) || resumes())
 }
 
 /// What the keeper has and no record tells of.

@@ -117,6 +117,8 @@ pub(super) struct Container {
     pub(super) oom_before: u64,
     /// The time since the boot at which it is killed.
     pub(super) runs_until: Option<Duration>,
+    /// While it runs with a deadline.
+    pub(super) watchdog: Option<sys::Watchdog>,
 }
 
 impl Container {
@@ -157,9 +159,21 @@ impl Container {
         self.signal(SIGKILL);
     }
 
+    /// A container with a deadline must not outlive the keeper, so one without a watchdog is killed.
+    pub(super) fn guard(&mut self) {
+        if let Some(process) = self.process.as_ref().filter(|_| self.runs_until.is_some()) {
+            self.watchdog = sys::Watchdog::spawn(process.fd.as_fd())
+                .inspect_err(|_| self.kill())
+                .ok();
+        }
+    }
+
     /// A deadline never comes nearer, and none is set for a container that has started without one.
     pub(super) fn postpone(&mut self, deadline: Option<Duration>) {
         self.runs_until = self.runs_until.zip(deadline).map(|(old, new)| old.max(new));
+        if let Some(watchdog) = self.watchdog.take_if(|_| deadline.is_none()) {
+            watchdog.dismiss();
+        }
     }
 
     /// Nobody hears the answer to its start any more. A container is taken back then, as whoever comes next will: what

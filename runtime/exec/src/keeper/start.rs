@@ -199,6 +199,7 @@ impl Keeper {
             oom_before: crate::reap::oom_kills(plan.oom_counter.as_deref()),
             oom_counter: plan.oom_counter.clone(),
             runs_until: None,
+            watchdog: None,
         })
     }
 
@@ -336,6 +337,7 @@ impl Keeper {
             },
             (None, true) => {
                 container.phase = Phase::Running;
+                container.guard();
                 let answer = Response::Started {
                     pid: container.pid,
                     at: container.started_at,

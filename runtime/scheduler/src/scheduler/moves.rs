@@ -1,12 +1,13 @@
-//! Groups that have a host, and may need another one.
+//! Groups that have a host, and may need another one. Planned moves are in `handover`.
 //!
 //! ```text
 //!   fail-over   the lease ends ─► registrations go ─► new place ─► the new host takes it, and evicts the old copy ─► starts
 //!   return      the old host is back before that take: the place is its own again, and nothing was stopped
-//!   hand-over   the new host fetches the image ─► new place and eviction ─► the old host has removed its copy ─► take ─► starts
 //! ```
 
-use berth_wire::cluster::Availability;
+use std::collections::BTreeMap;
+
+use berth_wire::cluster::{Availability, LEFT_DATA};
 
 use super::round::Round;
 use super::timers::Timer;
@@ -14,10 +15,11 @@ use crate::choice::{Check, Choice, Demand};
 use crate::documents::{Placement, Plan};
 use crate::group::{Group, Member};
 use crate::keys;
+use crate::state::State;
 use crate::writes::Writes;
 
-/// Containers of one transaction. The store takes 100 conditions and writes; a container needs seven at most.
-const MAX_MOVES: usize = 13;
+/// Containers of one transaction. The store takes 100 conditions and writes; a container needs eight at most.
+pub(super) const MAX_MOVES: usize = 12;
 /// Milliseconds after which a host tries again that could not make a container, where no other one fits.
 const RETRY: u64 = 5_000;
 
@@ -28,12 +30,19 @@ impl<'a> Round<'a, '_> {
         if !is_settled {
             self.mark_moving(group);
         }
+        if group
+            .members
+            .iter()
+            .any(|member| member.container.is_handing_over())
+        {
+            return self.supervise_handover(group);
+        }
         if let Some(holder) = self.returned_holder(group) {
             let reasons = vec![format!(
                 "{} was back before another host had started it",
                 state.host_name(holder)
             )];
-            return self.relocate(group, holder, &reasons);
+            return self.relocate(group, holder, &reasons, None);
         }
         if state.is_lost(home) {
             return self.fail_over(group);
@@ -48,7 +57,12 @@ impl<'a> Round<'a, '_> {
         if group.members.iter().any(|member| member.placement.host != home) {
             return self.gather(group);
         }
-        if !is_settled {
+        if !is_settled
+            || group
+                .members
+                .iter()
+                .any(|member| member.container.handover.is_some())
+        {
             return;
         }
         let order = group
@@ -56,13 +70,13 @@ impl<'a> Round<'a, '_> {
             .iter()
             .find_map(|member| member.container.order.as_ref());
         match order {
-            Some(order) => self.hand_over(group, Some(&order.value.to)),
+            Some(order) => self.hand_over(group, Some(order)),
             None if state.availability(home) == Availability::Drain => self.hand_over(group, None),
             None => self.rest(group, ""),
         }
     }
 
-    fn mark_moving(&mut self, group: &Group<'a>) {
+    pub(super) fn mark_moving(&mut self, group: &Group<'a>) {
         self.moving.extend(group.members.iter().map(|member| member.id));
     }
 
@@ -121,7 +135,7 @@ impl<'a> Round<'a, '_> {
                 choice
                     .reasons
                     .insert(0, format!("moved from {name}, which was lost"));
-                self.relocate(group, host, &choice.reasons);
+                self.relocate(group, host, &choice.reasons, None);
             }
             None => self.wait(group, &format!("waits: {}", choice.rejection())),
         }
@@ -142,7 +156,7 @@ impl<'a> Round<'a, '_> {
     }
 
     /// A new host: one that has not failed, with the same ports, and with the images at hand.
-    fn choose_for(&self, group: &Group<'a>, filters: Vec<Check<'a>>) -> Choice<'a> {
+    pub(super) fn choose_for(&self, group: &Group<'a>, filters: Vec<Check<'a>>) -> Choice<'a> {
         let plans = || {
             group
                 .members
@@ -163,6 +177,7 @@ impl<'a> Round<'a, '_> {
             Check::Outside("has not failed with it".to_owned(), failed.collect()),
             Check::Ports(chosen.map(String::as_str).collect()),
             Check::Images,
+            Check::can_fetch(self.state, group),
             Check::Among("stand-by".to_owned(), standby.collect()),
         ];
         demand.choose(self.ledger())
@@ -182,7 +197,7 @@ impl<'a> Round<'a, '_> {
         let others = Check::Outside(message.to_owned(), failed.map(String::as_str).collect());
         let choice = self.choose_for(group, vec![others]);
         if let Some(host) = choice.host.filter(|_| group.bound().is_none()) {
-            return self.relocate(group, host, &choice.reasons);
+            return self.relocate(group, host, &choice.reasons, None);
         }
         let is_due = self
             .timers
@@ -224,7 +239,7 @@ impl<'a> Round<'a, '_> {
             choice = self.choose_for(group, Vec::new());
         }
         match choice.host {
-            Some(host) => self.relocate(group, host, &choice.reasons),
+            Some(host) => self.relocate(group, host, &choice.reasons, None),
             None => self.wait(
                 group,
                 &format!("waits to be on one host with its group: {}", choice.rejection()),
@@ -232,88 +247,8 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
-    fn hand_over(&mut self, group: &Group<'a>, to: Option<&'a str>) {
-        let (state, home) = (self.state, group.home());
-        let idle = (!group.members.iter().any(Member::is_handed_over)).then(|| {
-            let runs = group.members.iter().any(Member::runs);
-            if runs {
-                "a client waits for it (--rm)"
-            } else {
-                "it does not run"
-            }
-            .to_owned()
-        });
-        if let Some(stays) = group.bound().or(idle) {
-            self.drop_orders(group);
-            return self.rest(group, &stays);
-        }
-        let mut filters = vec![Check::Outside("another host".to_owned(), vec![home])];
-        filters.extend(to.map(|to| Check::Among("the host that was asked for".to_owned(), vec![to])));
-        let mut choice = self.choose_for(group, filters);
-        let Some(host) = choice.host else {
-            self.drop_orders(group);
-            return self.rest(group, &choice.rejection());
-        };
-        self.mark_moving(group);
-        if !group
-            .members
-            .iter()
-            .all(|member| state.has_image(host, &member.request.image.id))
-        {
-            let waits = format!("waits for {} to fetch its image", state.host_name(host));
-            return self.settle_plans(group, host, &waits, "");
-        }
-        if state.is_ready(home) && !self.has_newcomer(group) && self.handing_over.insert(home) {
-            let why = if to.is_some() {
-                "to even out the hosts"
-            } else {
-                "which was drained"
-            };
-            choice
-                .reasons
-                .insert(0, format!("moved from {}, {why}", state.host_name(home)));
-            self.relocate(group, host, &choice.reasons);
-        }
-    }
-
-    /// The host of a group is making a container that will belong to it.
-    fn has_newcomer(&self, group: &Group<'a>) -> bool {
-        let residents = self
-            .ledger()
-            .account(group.home())
-            .into_iter()
-            .flat_map(|account| &account.residents);
-        let uncreated = residents.filter(|(_, container)| container.observed().is_none());
-        let mut ties = uncreated
-            .filter_map(|(_, container)| container.requirements())
-            .flat_map(|requirements| &requirements.ties);
-        ties.any(|tie| {
-            let mut members = group.members.iter();
-            members.any(|member| {
-                member.observed.requirements.ties.contains(tie) || tie.container() == Some(member.id)
-            })
-        })
-    }
-
-    fn drop_orders(&mut self, group: &Group<'a>) {
-        for member in group
-            .members
-            .iter()
-            .filter(|member| member.container.order.is_some())
-        {
-            let key = keys::container(member.id, "order");
-            let mut writes = self.writes();
-            self.send(
-                writes
-                    .if_still(key.clone(), member.container.order.as_ref())
-                    .delete(key),
-            );
-        }
-    }
-
     /// A group stays where it is. If it would fail over, another host keeps its images.
-    fn rest(&mut self, group: &Group<'a>, stays: &str) {
+    pub(super) fn rest(&mut self, group: &Group<'a>, stays: &str) {
         let (state, home) = (self.state, group.home());
         let known = group
             .first()
@@ -323,7 +258,10 @@ impl<'a> Round<'a, '_> {
             .map_or("", |plan| &plan.value.standby);
         let standby = if group.bound().is_some() || !group.fails_over() {
             ""
-        } else if known != home && state.is_ready(known) && state.availability(known) == Availability::Active
+        } else if known != home
+            && state.is_ready(known)
+            && !Check::can_fetch(state, group).excludes(known)
+            && state.availability(known) == Availability::Active
         {
             known
         } else {
@@ -339,6 +277,7 @@ impl<'a> Round<'a, '_> {
         demand
             .filters
             .push(Check::Outside(String::new(), vec![group.home()]));
+        demand.filters.push(Check::can_fetch(self.state, group));
         demand.is_standby = true;
         let Some(host) = demand.choose(self.ledger()).host else {
             self.timers.found_no_standby(placement);
@@ -348,18 +287,23 @@ impl<'a> Round<'a, '_> {
         Some(host)
     }
 
-    fn settle_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
+    pub(super) fn settle_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
         for member in &group.members {
-            // Nearly all plans are right, in each round.
-            let is_right =
-                member.container.plan.as_ref().is_some_and(|plan| {
-                    (&*plan.standby, &*plan.waits, &*plan.stays) == (standby, waits, stays)
-                });
+            // A reason to stay is written again after each command: `drain` does not believe an older one.
+            let commanded = self
+                .state
+                .settings
+                .get(&member.placement.host)
+                .map_or(0, |settings| settings.index);
+            let is_right = member.container.plan.as_ref().is_some_and(|plan| {
+                (&*plan.standby, &*plan.waits, &*plan.stays) == (standby, waits, stays)
+                    && (stays.is_empty() || plan.index >= commanded)
+            });
             if !is_right {
-                self.replan(member.id, member.container, |plan| {
-                    (plan.standby, plan.waits, plan.stays) =
-                        (standby.to_owned(), waits.to_owned(), stays.to_owned());
-                });
+                let mut plan = member.container.planned();
+                (plan.standby, plan.waits, plan.stays) =
+                    (standby.to_owned(), waits.to_owned(), stays.to_owned());
+                self.write_plan(member.id, member.container, &plan);
             }
         }
     }
@@ -393,8 +337,14 @@ impl<'a> Round<'a, '_> {
         intact_instance(member).filter(is_stranded)
     }
 
-    /// Gives the members that are elsewhere a place on a host.
-    fn relocate(&mut self, group: &Group<'a>, host: &'a str, reasons: &[String]) {
+    /// Places the members that are elsewhere on a host. A planned move passes the hosts that have failed with it so far.
+    pub(super) fn relocate(
+        &mut self,
+        group: &Group<'a>,
+        host: &'a str,
+        reasons: &[String],
+        handover: Option<&BTreeMap<String, String>>,
+    ) {
         let state = self.state;
         self.mark_moving(group);
         let moved: Vec<&Member<'a>> = group
@@ -411,13 +361,24 @@ impl<'a> Round<'a, '_> {
         }
         let is_failover = state.is_lost(group.home());
         let demand = self.demand_of(group);
+        let ids: Vec<String> = moved
+            .iter()
+            .filter(|_| handover.is_some())
+            .map(|member| member.id.to_owned())
+            .collect();
         for members in moved.chunks(MAX_MOVES) {
             let mut writes = self.writes_to(host);
             for member in members {
                 let chosen = Check::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
                 let account = self.ledger().account(host);
                 let plan = Plan {
-                    reasons: reasons.to_vec(),
+                    reasons: reasons
+                        .iter()
+                        .cloned()
+                        .chain(left_data(state, member, host))
+                        .collect(),
+                    handover: ids.clone(),
+                    failed: handover.cloned().unwrap_or_default(),
                     starts: if is_failover {
                         member.fails_over()
                     } else {
@@ -441,8 +402,8 @@ impl<'a> Round<'a, '_> {
         if is_lost {
             writes.if_gone(from);
         }
-        // A host that is there removes its copy before the next one takes over.
-        let evicts = !is_lost && container.is_taken();
+        // Without a handover, a host that is there removes its instance before the next one takes over.
+        let evicts = !is_lost && container.is_taken() && plan.handover.is_empty();
         let back = intact_instance(member).filter(|instance| instance.host == host);
         let placement = back.cloned().unwrap_or_else(|| Placement {
             host: host.to_owned(),
@@ -475,4 +436,16 @@ fn intact_instance<'a>(member: &Member<'a>) -> Option<&'a Placement> {
         .as_ref()
         .filter(|report| report.is_created && !is_evicted)?;
     Some(&report.value.placement)
+}
+
+/// A reason that names the data which does not move with a container.
+fn left_data(state: &State, member: &Member<'_>, to: &str) -> Option<String> {
+    let (paths, holder) = (&member.observed.anonymous_volumes, member.container.holder()?);
+    (!paths.is_empty() && holder != to).then(|| {
+        format!(
+            "{LEFT_DATA} at {} stays on {}",
+            paths.join(", "),
+            state.host_name(holder)
+        )
+    })
 }

@@ -117,7 +117,11 @@ impl<'a> Round<'a, '_> {
     ) -> Option<&'a str> {
         let host = self.state.host_name(&placement.host);
         // What shares something with others may have drawn them to its host.
-        let is_free = one.request.pins.is_empty();
+        let is_soft = one.container.failed().is_some_and(|failure| failure.is_soft);
+        let is_unshared = |pin: &'a Pin| {
+            is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == one.id)
+        };
+        let is_free = one.request.value.pins.iter().all(is_unshared);
         let (status, why) = match one.container.failed() {
             Some(failure) => (failure.status, failure.message.clone()),
             None if self.state.is_lost(&placement.host) => {
@@ -147,6 +151,11 @@ impl<'a> Round<'a, '_> {
                 plan.reasons = choice.reasons;
                 return Some(self.write_placement(one, host, &plan));
             }
+        }
+        if is_soft && self.state.is_ready(&placement.host) {
+            // The host creates it this time, and the client learns of the problem when it starts the container.
+            self.write_placement(one, &placement.value.host, &plan);
+            return None;
         }
         // A slow host is better than none.
         if one.container.failed().is_some() || self.state.is_lost(&placement.host) {
@@ -180,7 +189,8 @@ impl<'a> Round<'a, '_> {
     fn demand(&self, one: Waiting<'a>, users: &Users<'a>) -> Option<Demand<'a>> {
         let mut demand = Demand::new(self.ledger(), [(one.id, one.container)].into_iter());
         for pin in &one.request.value.pins {
-            let found = self.users_of(pin, users);
+            let mut found = self.users_of(pin, users);
+            found.retain(|(id, _)| *id != one.id);
             if found.iter().any(|(id, _)| self.moving.contains(id)) {
                 return None;
             }

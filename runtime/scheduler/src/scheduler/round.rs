@@ -10,7 +10,7 @@ use crate::documents::Plan;
 use crate::group::groups;
 use crate::keys;
 use crate::ledger::Ledger;
-use crate::state::{Container, State};
+use crate::state::{Container, ContainerState, State};
 use crate::writes::Writes;
 
 /// Transactions of one round; the rest is decided in the next one.
@@ -28,6 +28,8 @@ pub(super) struct Round<'a, 't> {
     pub(super) moving: BTreeSet<&'a str>,
     /// Hosts that are handing a group over: one at a time, so that a service loses one copy at a time.
     pub(super) handing_over: BTreeSet<&'a str>,
+    /// Containers that have moved, and are unhealthy or have failed since.
+    pub(super) troubled: Vec<&'a Container>,
     /// Lost hosts whose registrations this round removes.
     unregistered: BTreeSet<&'a str>,
     transactions: Vec<Transaction>,
@@ -36,16 +38,26 @@ pub(super) struct Round<'a, 't> {
 impl<'a, 't> Round<'a, 't> {
     pub(super) fn new(state: &'a State, timers: &'t mut Timers, losses: Losses) -> Self {
         let on_the_way = state.containers.values().filter(|one| {
-            !one.is_settled() && one.failed().is_none() && one.host().is_some_and(|host| state.is_ready(host))
+            let is_under_way =
+                one.is_handing_over() || one.failed().is_none() && (!one.is_settled() || one.is_arriving());
+            is_under_way && one.host().is_some_and(|host| state.is_ready(host))
         });
+        let sources = on_the_way.filter_map(|one| Some(one.plan.as_ref()?.from.as_str()));
+        let resuming = state
+            .containers
+            .values()
+            .filter(|one| one.state() == ContainerState::Resuming);
         Self {
             state,
             ledger: OnceCell::new(),
             timers,
             losses,
             moving: BTreeSet::new(),
-            handing_over: on_the_way
-                .filter_map(|one| Some(one.plan.as_ref()?.from.as_str()))
+            handing_over: sources.chain(resuming.filter_map(Container::host)).collect(),
+            troubled: state
+                .containers
+                .values()
+                .filter(|one| one.trouble().is_some())
                 .collect(),
             unregistered: BTreeSet::new(),
             transactions: Vec::new(),
@@ -100,13 +112,17 @@ impl<'a, 't> Round<'a, 't> {
         let mut plan = container.planned();
         change(&mut plan);
         if container.plan.as_deref() != Some(&plan) {
-            let mut writes = self.writes();
-            self.send(
-                writes
-                    .if_placed(id, container)
-                    .set(keys::container(id, "plan"), &plan),
-            );
+            self.write_plan(id, container, &plan);
         }
+    }
+
+    pub(super) fn write_plan(&mut self, id: &str, container: &Container, plan: &Plan) {
+        let mut writes = self.writes();
+        self.send(
+            writes
+                .if_placed(id, container)
+                .set(keys::container(id, "plan"), plan),
+        );
     }
 
     /// Removes the registrations of a lost host, by ending the lease that they hang on. True when it has none.

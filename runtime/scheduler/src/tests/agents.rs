@@ -60,7 +60,7 @@ fn a_host_removes_an_evicted_copy_before_it_makes_another_of_that_name() {
     assert_eq!(cluster.next_steps("a"), [("old".to_owned(), Step::Remove)]);
     cluster.stalled.clear();
     cluster.wait(0);
-    assert_eq!(cluster.steps, ["a Remove old", "a Make new"]);
+    assert_eq!(cluster.steps, ["a Remove old", "a Create new"]);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request(
     assert_eq!(cluster.row("web").host, "b");
     cluster.stalled.clear();
     cluster.wait(0);
-    assert_eq!(cluster.steps, ["a Make web", "b Make web", "b Remove web"]);
+    assert_eq!(cluster.steps, ["a Create web", "b Create web", "b Remove web"]);
     assert_eq!(cluster.row("web").host, "a");
 }
 

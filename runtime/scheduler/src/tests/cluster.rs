@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::writes::text;
 use crate::{
-    Agent, ContainerStatus, Failure, Instance, Local, Pin, Request, Rule, RunState, Scheduler, State, Step,
-    Tie, explain, keys, submit,
+    Agent, ContainerStatus, Failure, HANDOVER_FACT, Health, Instance, Local, Pin, Request, Rule, RunState,
+    Scheduler, State, Step, Tie, explain, keys, submit,
 };
 
 pub(super) const GIB: u64 = 1 << 30;
@@ -27,6 +27,10 @@ pub(super) struct Cluster {
     pub(super) stalled: BTreeSet<&'static str>,
     /// Hosts whose engines create nothing, with the status of their answer.
     pub(super) broken: BTreeMap<&'static str, u16>,
+    /// Containers that do not start on a host.
+    pub(super) unstartable: Vec<(&'static str, &'static str)>,
+    /// The health of a container that an agent starts.
+    pub(super) first_health: Health,
     /// What the engines did, as `a Start web`.
     pub(super) steps: Vec<String>,
 }
@@ -85,6 +89,8 @@ impl Cluster {
             locals: BTreeMap::new(),
             stalled: BTreeSet::new(),
             broken: BTreeMap::new(),
+            unstartable: Vec::new(),
+            first_health: Health::Unchecked,
             steps: Vec::new(),
         };
         for host in hosts {
@@ -143,6 +149,7 @@ impl Cluster {
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
+            facts: [(HANDOVER_FACT.to_owned(), "1".to_owned())].into(),
             ..HostDocument::default()
         };
         change(&mut document);
@@ -221,17 +228,51 @@ impl Cluster {
         let steps = self.next_steps(host);
         for (id, step) in &steps {
             match step {
-                Step::Write(transaction) => _ = self.write(transaction),
+                Step::Write(transaction) | Step::Release(transaction) => _ = self.write(transaction),
                 Step::Fetch | Step::Prefetch(_) => self.fetch(host, id),
                 Step::Create => self.create(host, id),
-                Step::Start => self.observed(host, id).run_state = RunState::Running,
+                Step::Start | Step::Stop => self.start_or_stop(host, id, *step == Step::Start),
+                Step::Fail(failure) => drop(self.local(host).failures.insert(id.clone(), failure.clone())),
+                Step::Adopt => self.local(host).instances.get_mut(id).unwrap().staged = None,
                 Step::Remove => drop(self.locals.get_mut(host).unwrap().instances.remove(id)),
             }
-            if matches!(step, Step::Create | Step::Start | Step::Remove) {
+            if matches!(step, Step::Create | Step::Start | Step::Stop | Step::Remove) {
                 self.steps.push(format!("{host} {step:?} {id}"));
             }
         }
         !steps.is_empty()
+    }
+
+    fn local(&mut self, host: &str) -> &mut Local {
+        self.locals.get_mut(host).unwrap()
+    }
+
+    fn start_or_stop(&mut self, host: &str, id: &str, starts: bool) {
+        let placement = self.state.containers[id].placement.as_ref().unwrap().index;
+        if starts && self.unstartable.contains(&(host, id)) {
+            let failure = Failure {
+                placement,
+                status: 500,
+                message: "no start".to_owned(),
+                is_soft: false,
+            };
+            return drop(self.local(host).failures.insert(id.to_owned(), failure));
+        }
+        let health = if starts {
+            self.first_health
+        } else {
+            Health::Unchecked
+        };
+        let observed = self.observed(host, id);
+        (observed.run_state, observed.health) = (
+            if starts {
+                RunState::Running
+            } else {
+                RunState::Ended
+            },
+            health,
+        );
+        self.local(host).completed.insert(id.to_owned(), placement);
     }
 
     fn fetch(&mut self, host: &str, id: &str) {
@@ -264,6 +305,7 @@ impl Cluster {
                     placement,
                     status,
                     message,
+                    is_soft: false,
                 },
             );
             return;
@@ -278,6 +320,7 @@ impl Cluster {
             generation: placement.generation,
             request: Arc::clone(&request.value),
             observed: Some(observed),
+            staged: container.is_handing_over().then_some(placement.index),
         };
         local.instances.insert(id.to_owned(), instance);
     }

@@ -20,7 +20,7 @@ fn a_container_of_a_lost_host_starts_on_its_standby_and_the_old_copy_goes_when_t
     assert_eq!(cluster.row("web").reasons[0], "moved from a, which was lost");
     cluster.revive("a");
     cluster.wait(0);
-    assert_eq!(cluster.steps, ["b Make web", "b Start web", "a Remove web"]);
+    assert_eq!(cluster.steps, ["b Create web", "b Start web", "a Remove web"]);
     assert!(cluster.row("web").is_settled && cluster.state.evictions.is_empty());
 }
 
@@ -119,7 +119,7 @@ fn nothing_moves_for_a_minute_when_most_hosts_vanish() {
         "waits a minute for host a: most hosts have vanished at once"
     );
     cluster.wait(1_000);
-    assert_eq!(cluster.steps, ["c Make web", "c Start web"]);
+    assert_eq!(cluster.steps, ["c Create web", "c Start web"]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_container_that_fits_nowhere_waits_until_it_does() {
     );
     cluster.label("c", "storage", "ssd");
     cluster.wait(0);
-    assert_eq!(cluster.steps, ["c Make db", "c Start db"]);
+    assert_eq!(cluster.steps, ["c Create db", "c Start db"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_standby_is_found_soon_after_a_host_fits() {
     cluster.wait(0);
     assert_eq!(
         cluster.row("web").fail_over,
-        "it moves when another host fits; none does now"
+        "it moves only if b can get its image, which it lacks now"
     );
     cluster.wait(2_000);
     assert_eq!(cluster.row("web").fail_over, "it moves; b keeps its image ready");
@@ -202,7 +202,7 @@ fn a_member_that_had_ended_takes_nothing_of_its_next_host() {
     cluster.observed("a", "job").run_state = RunState::Ended;
     cluster.wait(0);
     cluster.lose(&["a"]);
-    assert_eq!(cluster.steps, ["b Make job", "b Make web", "b Start web"]);
+    assert_eq!(cluster.steps, ["b Create job", "b Create web", "b Start web"]);
     assert_eq!(crate::reserved_by_host(&cluster.state)["b"], (0, 0));
 }
 
@@ -216,13 +216,14 @@ fn a_new_host_that_fails_is_left_and_the_last_one_tries_again() {
     cluster.wait(5_000);
     assert_eq!(
         cluster.steps,
-        ["b Make web", "c Make web", "c Make web", "c Start web"]
+        ["b Create web", "c Create web", "c Create web", "c Start web"]
     );
 }
 
 #[test]
-fn a_drain_moves_one_container_at_a_time_and_the_old_copy_goes_first() {
+fn beside_an_older_host_a_drain_removes_the_old_instance_first() {
     let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.describe("a", |host| host.facts.clear());
     for name in ["1", "2", "idle"] {
         cluster.run(&on(name, "a"));
     }
@@ -233,7 +234,7 @@ fn a_drain_moves_one_container_at_a_time_and_the_old_copy_goes_first() {
     let of_engines = cluster.steps.iter().filter(|step| !step.contains("Start"));
     assert_eq!(
         of_engines.collect::<Vec<_>>(),
-        ["a Remove 1", "b Make 1", "a Remove 2", "b Make 2"]
+        ["a Remove 1", "b Create 1", "a Remove 2", "b Create 2"]
     );
     assert_eq!([cluster.running("1"), cluster.running("2")], [["b"]; 2]);
     assert_eq!(cluster.row("1").reasons[0], "moved from a, which was drained");

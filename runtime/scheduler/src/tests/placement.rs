@@ -240,7 +240,7 @@ fn a_host_that_does_not_take_a_request_is_passed_over() {
     cluster.wait(0);
     assert_eq!(cluster.row("web").host, "a");
     cluster.wait(2_000);
-    assert_eq!(cluster.steps, ["b Make web"]);
+    assert_eq!(cluster.steps, ["b Create web"]);
     assert!(!cluster.write(&withdraw("web")), "a host has begun with it");
 }
 

@@ -2,6 +2,7 @@
 
 use crate::peers::wire;
 use crate::proxy::ProxyConfig;
+use crate::proxy::health::UntilAbandoned;
 use crate::proxy::members::Members;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -130,14 +131,19 @@ impl Gateway {
             {
                 request.headers_mut().insert(header::HOST, host);
             }
-            match self.members.upstream.send(url, request).await {
+            let sent = tokio::select! {
+                sent = self.members.upstream.send(url, request) => sent,
+                () = self.members.until_abandoned(url) => if head.method.is_safe() { continue } else { return unanswered(1) },
+            };
+            match sent {
                 Ok(answer) => {
                     if !self.members.takes_answer(url, answer.headers()).await {
                         continue;
                     }
                     let (mut head, body) = answer.into_parts();
                     pass_on(&mut head.headers);
-                    return Response::from_parts(head, body.boxed());
+                    let abandoned = Box::pin(self.members.until_abandoned(url));
+                    return Response::from_parts(head, UntilAbandoned { body, abandoned }.boxed());
                 }
                 Err(lost) => {
                     let error = &lost as &dyn std::error::Error;

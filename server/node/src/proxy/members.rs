@@ -14,9 +14,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// One question for the list of members takes no longer.
@@ -55,6 +57,8 @@ pub(super) struct Members {
     /// Where other members reach them, for when no endpoint answers.
     peer_urls: Mutex<Vec<String>>,
     pub(super) upstream: Arc<Upstream>,
+    /// The URLs of unhealthy members, while another one is healthy.
+    pub(super) abandoned: watch::Sender<BTreeSet<String>>,
     /// Members at their URLs for each other, for etcd's, which tell there by HTTP.
     peers: Arc<Upstream>,
     /// For Berth's, which tell there by their own words; none without a certificate.
@@ -86,6 +90,7 @@ impl Members {
         let members = Members {
             endpoints: Mutex::default(),
             cluster: Mutex::default(),
+            abandoned: watch::Sender::default(),
             peer_urls: Mutex::new(peer_urls),
             upstream: Arc::new(upstream),
             peers: Arc::new(Upstream::new(dial, write, read, ClientTls::open(asking)?)),
@@ -111,10 +116,17 @@ impl Members {
     pub(super) fn available(&self) -> Vec<String> {
         let now = Instant::now();
         let endpoints = self.lock();
-        let ready = endpoints
-            .iter()
-            .filter(|endpoint| endpoint.until.is_none_or(|until| until <= now));
+        let ready = endpoints.iter().filter(|endpoint| {
+            endpoint.until.is_none_or(|until| until <= now)
+                && !self.abandoned.borrow().contains(&endpoint.url)
+        });
         ready.map(|endpoint| endpoint.url.clone()).collect()
+    }
+
+    /// Resolves when the connections to a member are to be closed.
+    pub(super) fn until_abandoned(&self, url: &str) -> impl Future<Output = ()> + Send + Sync + use<> {
+        let (mut abandoned, url) = (self.abandoned.subscribe(), url.to_owned());
+        async move { while !abandoned.borrow_and_update().contains(&url) && abandoned.changed().await.is_ok() {} }
     }
 
     /// A member did not answer.

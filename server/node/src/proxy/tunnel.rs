@@ -25,11 +25,20 @@ pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, 
 /// Passes bytes both ways until one side ends.
 pub(super) async fn pass(mut client: impl AsyncRead + AsyncWrite + Unpin, members: &Members) {
     for url in members.available() {
-        if !members.serves_cluster(&url).await {
+        let serves = tokio::select! {
+            serves = members.serves_cluster(&url) => serves,
+            () = members.until_abandoned(&url) => false,
+        };
+        if !serves {
             continue;
         }
         match members.upstream.dial(&url).await {
-            Ok(mut member) => return drop(tokio::io::copy_bidirectional(&mut client, &mut member).await),
+            Ok(mut member) => {
+                return tokio::select! {
+                    _ = tokio::io::copy_bidirectional(&mut client, &mut member) => {}
+                    () = members.until_abandoned(&url) => {}
+                };
+            }
             Err(lost) => {
                 let error = &lost as &dyn std::error::Error;
                 tracing::warn!(member = url, error, "a member did not answer");

@@ -3,6 +3,8 @@
 //! Every new member begins without a vote and gets one when it has caught up. Only one that a client added as a learner waits for
 //! its promotion, and only such a one is shown as a learner.
 
+use std::net::SocketAddr;
+
 use super::call::{Call, root};
 use super::failure::Failure;
 use crate::membership::{MembershipChange, Verdict};
@@ -91,18 +93,42 @@ pub(super) fn is_learner(call: &Call, id: u64) -> bool {
 }
 
 fn all(call: &Call) -> MembersResponse {
-    let members = call.app.handle.cluster.listed().into_iter().map(|member| Member {
-        id: member.id,
-        is_learner: is_learner(call, member.id),
-        name: member.name,
-        peer_urls: member.peer_urls,
-        client_urls: member.client_urls,
+    let cluster = &call.app.handle.cluster;
+    let links = cluster.links();
+    let members = cluster.listed().into_iter().map(|member| {
+        let is_down = links.get(&member.id).is_some_and(|link| !link.is_up());
+        let peer_url = member.peer_urls.first().filter(|_| is_down);
+        let client_urls = member.client_urls.iter().map(|url| {
+            peer_url
+                .and_then(|peer_url| at_host_of(url, peer_url))
+                .unwrap_or_else(|| url.clone())
+        });
+        Member {
+            id: member.id,
+            is_learner: is_learner(call, member.id),
+            client_urls: client_urls.collect(),
+            name: member.name,
+            peer_urls: member.peer_urls,
+        }
     });
     MembersResponse {
         // The members have no revision.
         header: Some(call.header_at(0)),
         members: members.collect(),
     }
+}
+
+/// A client URL on loopback, with the host of a member's peer URL. All hosts of `berth up` advertise the same loopback URL, at
+/// which `etcdctl endpoint health --cluster` would reach the local member instead of one that is down.
+fn at_host_of(client_url: &str, peer_url: &str) -> Option<String> {
+    let (scheme, address) = client_url.split_once("://")?;
+    let address = address
+        .trim_end_matches('/')
+        .parse::<SocketAddr>()
+        .ok()
+        .filter(|address| address.ip().is_loopback())?;
+    let (host, _) = peer_url.split_once("://")?.1.rsplit_once(':')?;
+    Some(format!("{scheme}://{host}:{}", address.port()))
 }
 
 fn urls(texts: &[String]) -> Result<Vec<String>, Error> {

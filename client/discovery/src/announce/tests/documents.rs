@@ -65,5 +65,6 @@ fn addresses_on_bridges_are_told_from_others() {
     web.endpoints[0].published = Some("0.0.0.0:8000".to_owned());
     let found = document(&web, Some("192.0.2.1"));
     assert_eq!(found.ports[0].address, "192.0.2.1:8000");
-    assert_eq!((found.network.as_str(), found.ports[0].bridge), ("", false));
+    assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", false));
+    assert_eq!(found.ports[0].direct, "10.0.0.2:80");
 }

@@ -24,6 +24,11 @@ impl Actions {
         Ok(deadline)
     }
 
+    /// Whether a container's deadline has passed: the keeper has killed it, and it may not start.
+    pub(crate) fn is_fenced(&self, id: &str) -> bool {
+        self.deadline(id).is_err()
+    }
+
     /// Tells the keeper of each later deadline from now on.
     pub(crate) fn follow_deadlines(&self) {
         if let Some(gate) = &self.shared.gate {

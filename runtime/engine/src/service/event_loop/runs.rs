@@ -94,6 +94,7 @@ impl EventLoop {
         };
         entry.failed = Some(failure.kind);
         entry.life.restarts().not_started();
+        entry.life.restarts().set_fenced(self.actions.is_fenced(id));
         entry.returning = None;
         self.release_place(id);
         let saved = self.update(id, |container| {
@@ -129,6 +130,10 @@ impl EventLoop {
         }
         let duration = entry.age();
         entry.life.restarts().ended(exit.code, duration);
+        entry
+            .life
+            .restarts()
+            .set_fenced(exit.code != 0 && self.actions.is_fenced(id));
         // The end of the engine is no wish of the user's.
         let held = entry.life.restarts().is_held() && !self.closed;
         let (comes_back, by_itself) = (entry.life.comes_back(), entry.life.restarts().goes_on());

@@ -1,0 +1,71 @@
+//! Finds published ports that a program of the host has taken, before a container is created here. The scheduler knows only the
+//! ports of containers.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+
+use berth_scheduler::Container;
+use berth_wire::docker::PortMap;
+
+use super::AgentState;
+
+/// Of a large range only the first ports are tried.
+const MAX_PROBES: usize = 100;
+
+/// The ports of a request that cannot be bound now, with their protocols.
+fn bound_ports(bindings: &PortMap) -> Vec<(u16, &str)> {
+    let wanted = bindings.iter().flat_map(|(inner, bindings)| {
+        let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
+        bindings.iter().flatten().filter_map(move |binding| {
+            let address = binding
+                .host_ip
+                .parse()
+                .unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+            Some((
+                address,
+                binding.host_port.parse::<u16>().ok().filter(|port| *port > 0)?,
+                protocol,
+            ))
+        })
+    });
+    let is_bound = |&(address, port, protocol): &(IpAddr, u16, &str)| {
+        let error = match protocol {
+            "tcp" => TcpListener::bind((address, port)).err(),
+            "udp" => UdpSocket::bind((address, port)).err(),
+            _ => None,
+        };
+        error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    wanted
+        .take(MAX_PROBES)
+        .filter(is_bound)
+        .map(|(_, port, protocol)| (port, protocol))
+        .collect()
+}
+
+/// Why a new container, or one in a planned move, would not start here. None if the scheduler has asked a second time.
+pub(super) async fn conflict(agent: &AgentState, container: &Container) -> Option<String> {
+    let is_first_attempt = !container.plan.as_ref()?.failed.contains_key(&agent.identity.id);
+    if !(container.is_handing_over() || container.observed().is_none() && is_first_attempt) {
+        return None;
+    }
+    let bindings = container.request.as_ref()?.create["HostConfig"]["PortBindings"].clone();
+    let bindings: PortMap = serde_json::from_value(bindings).ok()?;
+    let bound = bound_ports(&bindings);
+    if bound.is_empty() {
+        return None;
+    }
+    // Compose creates a successor while its predecessor still has the ports.
+    let containers = agent.engines.local().containers().await.ok()?;
+    let is_published = |port: u16| {
+        containers
+            .iter()
+            .flat_map(|one| &one.ports)
+            .any(|published| published.public_port == Some(port))
+    };
+    let (port, protocol) = bound.into_iter().find(|(port, _)| !is_published(*port))?;
+    Some(format!(
+        "a program of {} has port {port}/{protocol}",
+        agent.identity.name()
+    ))
+}

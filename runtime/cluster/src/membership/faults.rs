@@ -1,0 +1,72 @@
+//! Reports what does not work on this host, so that the scheduler chooses other hosts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::{HostFaults, keys};
+use berth_sdk::SetOptions;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::agent::AgentState;
+
+/// How often a fault is checked again, and a failed report repeated.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// After this time the scheduler may ask for an image again.
+const IMAGE_FAULT_TTL: Duration = Duration::from_secs(20);
+
+pub(crate) async fn report_faults(agent: Arc<AgentState>) {
+    let key = keys::of("faults", &agent.identity.id);
+    let (mut images, mut unreachable) = (
+        agent.fetching.failures.subscribe(),
+        agent.engines.unreachable.subscribe(),
+    );
+    loop {
+        agent
+            .store
+            .until(Duration::MAX, |view| {
+                view.hosts.contains_key(&agent.identity.id).then_some(())
+            })
+            .await;
+        agent
+            .fetching
+            .failures
+            .send_modify(|failures| failures.retain(|_, (time, _)| time.elapsed() < IMAGE_FAULT_TTL));
+        let faults = HostFaults {
+            images: images
+                .borrow_and_update()
+                .iter()
+                .map(|(id, (_, error))| (id.clone(), error.clone()))
+                .collect(),
+            unreachable: unreachable.borrow_and_update().clone(),
+        };
+        let stored = agent.store.snapshot().faults.get(&agent.identity.id).cloned();
+        let is_stored = stored.as_deref().unwrap_or(&HostFaults::default()) == &faults;
+        if !is_stored {
+            let value = serde_json::to_string(&faults).unwrap_or_default();
+            if let Err(error) = agent.store.writer.set(&key, &value, &SetOptions::default()).await {
+                tracing::debug!(error = error.chain(), "cannot report the faults of this host");
+            }
+        }
+        let recheck = async {
+            sleep(POLL_INTERVAL).await;
+            let mut probes = JoinSet::new();
+            for host in &faults.unreachable {
+                let (engines, host) = (Arc::clone(&agent.engines), host.clone());
+                probes.spawn(async move { drop(engines.connect(&host).await) });
+            }
+            probes.join_all().await;
+        };
+        let view = agent.store.snapshot();
+        agent.engines.unreachable.send_if_modified(|hosts| {
+            let before = hosts.len();
+            hosts.retain(|host| view.is_ready(host));
+            hosts.len() != before
+        });
+        tokio::select! {
+            _ = images.changed() => {}
+            _ = unreachable.changed() => {}
+            () = recheck, if !is_stored || faults != HostFaults::default() => {}
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Compose copies inline configs and secrets into a container before it starts it. The store keeps them for later instances.
+
+use std::io;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use berth_scheduler::{Container, RunState, Upload, upload};
+use http::StatusCode;
+use serde_json::Value;
+use tokio::net::UnixStream;
+
+use super::head::Head;
+use super::{Route, Router};
+use crate::error::ClusterError;
+use crate::state::commit::CommitOutcome;
+
+/// The archives of one container; base64 and quoting bring them close to the store's limit for a value.
+const MAX_UPLOAD_BYTES: usize = 512 << 10;
+
+/// How many more bytes are kept for a container; none unless it is Compose's and has not been started.
+fn remaining_bytes(container: &Container) -> Option<usize> {
+    let is_compose = container.request.as_ref()?.create["Labels"]["com.docker.compose.project"].is_string();
+    let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());
+    let used: usize = uploads.map(|upload| upload.archive.len() / 4 * 3).sum();
+    (is_compose && container.run_state() == RunState::Created).then(|| MAX_UPLOAD_BYTES.saturating_sub(used))
+}
+
+impl Router {
+    /// `PUT /containers/ID/archive`.
+    pub(super) async fn upload(
+        self: &Arc<Self>,
+        head: &mut Head,
+        client: &mut UnixStream,
+        reference: &str,
+    ) -> io::Result<Result<Route, ClusterError>> {
+        let (host, id) = match self.find_container(reference).await {
+            Ok(found) => found,
+            Err(error) => return Ok(Err(error)),
+        };
+        let limit = self
+            .store
+            .snapshot()
+            .containers
+            .get(&id)
+            .and_then(remaining_bytes);
+        if let Some(limit) = limit {
+            if let Some(archive) = head.read_body_up_to(client, limit).await? {
+                let upload = Upload {
+                    query: head.query().to_owned(),
+                    archive: STANDARD.encode(&archive),
+                };
+                let copied = self.engines.on(&host).upload(&id, head.query(), archive).await;
+                return Ok(async {
+                    copied?;
+                    self.keep(&id, upload).await
+                }
+                .await);
+            }
+            tracing::warn!(
+                container = id,
+                "the copied files are too large to move with the container"
+            );
+        }
+        Ok(Ok(Route::Forward(host, head.with_segment(1, &id))))
+    }
+
+    async fn keep(&self, id: &str, files: Upload) -> Result<Route, ClusterError> {
+        let container = self
+            .store
+            .snapshot()
+            .containers
+            .get(id)
+            .cloned()
+            .unwrap_or_default();
+        match self.store.write_for_client(&upload(id, &container, files)).await {
+            CommitOutcome::Applied => Ok(Route::Respond(StatusCode::OK, Value::Null)),
+            CommitOutcome::Rejected | CommitOutcome::Unknown => Err(ClusterError::unavailable(
+                "the files were copied, but the cluster's store has not recorded them, so a move would lose them: repeat the command",
+            )),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The order in which a host creates and starts the containers that have moved to it together.
+
+use std::collections::BTreeSet;
+
+use super::{Agent, Local};
+use crate::documents::{Health, Tie};
+use crate::state::{Container, State};
+
+/// A container with its id.
+type Entry<'a> = (&'a str, &'a Container);
+
+fn compose_label<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
+    container.request.as_ref()?.value.create["Labels"][format!("com.docker.compose.{name}")].as_str()
+}
+
+/// The containers whose namespaces or volumes a container shares, or that it is linked to.
+fn named<'a>(state: &'a State, container: &'a Container) -> impl Iterator<Item = Entry<'a>> {
+    let ties = container
+        .requirements()
+        .into_iter()
+        .flat_map(|requirements| &requirements.ties);
+    let named = ties
+        .filter_map(Tie::container)
+        .filter_map(|id| Some((id, state.containers.get(id)?)));
+    // In a planned move the old instances wait for this host, so it must not wait for containers that do not come.
+    named.filter(|(_, other)| !container.is_handing_over() || other.host() == container.host())
+}
+
+/// The containers of Compose's `depends_on` on the same host, and whether each has to be healthy.
+fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, bool)> {
+    let (project, mut found) = (compose_label(container, "project"), Vec::new());
+    // `SERVICE:CONDITION:RESTART`, separated by commas.
+    let label = compose_label(container, "depends_on").unwrap_or_default();
+    for dependency in label.split(',').filter(|text| !text.is_empty()) {
+        let mut parts = dependency.split(':');
+        let (service, needs_health) = (parts.next(), parts.next() == Some("service_healthy"));
+        let others = state.containers.iter().filter(|(_, other)| {
+            other.host() == container.host()
+                && compose_label(other, "project") == project
+                && compose_label(other, "service") == service
+        });
+        found.extend(others.map(|(id, other)| ((id.as_str(), other), needs_health)));
+    }
+    found
+}
+
+/// Whether a container waits for `target`, through others too. Labels that were written by hand can form a cycle.
+fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
+    let (mut open, mut visited) = (vec![from], BTreeSet::new());
+    while let Some((id, container)) = open.pop() {
+        if visited.insert(id) {
+            open.extend(
+                named(state, container)
+                    .chain(dependencies(state, container).into_iter().map(|(entry, _)| entry)),
+            );
+        }
+    }
+    visited.contains(target)
+}
+
+impl Agent<'_> {
+    /// Whether this host has the instance that a container's placement means.
+    fn has_instance(&self, local: &Local, (id, container): Entry<'_>) -> bool {
+        let is_created = local
+            .instances
+            .get(id)
+            .is_some_and(|instance| instance.observed.is_some());
+        is_created && (container.is_taken() || container.is_handing_over())
+    }
+
+    pub(super) fn may_create(&self, state: &State, local: &Local, container: &Container) -> bool {
+        named(state, container).all(|other| self.has_instance(local, other))
+    }
+
+    /// A dependency that has ended or is unhealthy holds nothing up.
+    pub(super) fn may_start(&self, state: &State, local: &Local, id: &str, container: &Container) -> bool {
+        let is_started =
+            |other: Entry<'_>| self.has_instance(local, other) && !local.is_due(other.0, other.1);
+        let is_starting = |id: &str| {
+            let observed = local
+                .instances
+                .get(id)
+                .and_then(|instance| instance.observed.as_ref());
+            observed.is_some_and(|observed| observed.health == Health::Starting)
+        };
+        let is_met = |(other, needs_health): (Entry<'_>, bool)| {
+            let is_new = other.1.observed().is_none();
+            is_new
+                || is_started(other) && !(needs_health && is_starting(other.0))
+                || waits_for(state, other, id)
+        };
+        named(state, container).all(is_started) && dependencies(state, container).into_iter().all(is_met)
+    }
+}

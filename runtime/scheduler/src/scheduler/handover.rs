@@ -1,0 +1,216 @@
+//! Planned moves, for a drain or a rebalance: the scheduler begins and aborts them, and the two agents carry them out (ADR 25).
+//! One group leaves a host at a time, and the next one only when it is ready for requests.
+
+use std::collections::BTreeMap;
+
+use super::moves::MAX_MOVES;
+use super::round::Round;
+use crate::choice::Check;
+use crate::documents::{Order, Plan};
+use crate::group::{Group, Member};
+use crate::keys;
+use crate::state::Stored;
+
+impl<'a> Round<'a, '_> {
+    /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
+    pub(super) fn hand_over(&mut self, group: &Group<'a>, order: Option<&'a Stored<Order>>) {
+        let (state, home) = (self.state, group.home());
+        // What went wrong before the operator's command does not count: repeating the command tries again.
+        let since = order
+            .map(|order| order.index)
+            .or(state.settings.get(home).map(|settings| settings.index))
+            .unwrap_or(0);
+        if let Some(stays) = self.reason_to_stay(group, since) {
+            self.drop_orders(group);
+            return self.rest(group, &stays);
+        }
+        let recent = group
+            .members
+            .iter()
+            .filter(|member| member.placement.index > since);
+        let plans = recent.filter_map(|member| member.container.plan.as_ref());
+        let failed: BTreeMap<&'a String, &'a String> = plans.flat_map(|plan| &plan.value.failed).collect();
+        let mut filters = vec![Check::Outside("another host".to_owned(), vec![home])];
+        filters.extend(
+            order.map(|order| Check::Among("the host that was asked for".to_owned(), vec![&order.value.to])),
+        );
+        filters.extend(
+            failed
+                .iter()
+                .map(|(host, error)| Check::Outside(format!("can run it ({error})"), vec![host.as_str()])),
+        );
+        filters.push(Check::can_fetch(state, group));
+        let mut choice = self.choose_for(group, filters);
+        let Some(host) = choice.host else {
+            self.drop_orders(group);
+            return self.rest(group, &choice.rejection());
+        };
+        self.mark_moving(group);
+        if !group
+            .members
+            .iter()
+            .all(|member| state.has_image(host, &member.request.image.id))
+        {
+            let waits = format!("waits for {} to fetch its image", state.host_name(host));
+            return self.settle_plans(group, host, &waits, "");
+        }
+        if state.is_ready(home) && !self.has_newcomer(group) && self.handing_over.insert(home) {
+            let why = if order.is_some() {
+                "to even out the hosts"
+            } else {
+                "which was drained"
+            };
+            choice
+                .reasons
+                .insert(0, format!("moved from {}, {why}", state.host_name(home)));
+            let failed = failed
+                .into_iter()
+                .map(|(host, error)| (host.clone(), error.clone()))
+                .collect();
+            self.relocate(
+                group,
+                host,
+                &choice.reasons,
+                state.supports_handover().then_some(&failed),
+            );
+        }
+    }
+
+    fn reason_to_stay(&self, group: &Group<'a>, since: u64) -> Option<String> {
+        if let Some(bound) = group.bound() {
+            return Some(bound);
+        }
+        if !group.members.iter().any(Member::is_handed_over) {
+            let runs = group.members.iter().any(Member::runs);
+            return Some(
+                if runs {
+                    "a client waits for it (--rm)"
+                } else {
+                    "it does not run"
+                }
+                .to_owned(),
+            );
+        }
+        // Moving the next replica as well could take the whole service down.
+        self.troubled.iter().find_map(|other| {
+            let (placement, service) = (other.placement.as_ref()?, &other.request.as_ref()?.service);
+            let is_replica = group
+                .members
+                .iter()
+                .any(|member| member.request.service == *service);
+            let has_left = placement.index > since
+                && placement.host != group.home()
+                && other.plan.as_ref()?.from == group.home();
+            let trouble = other.trouble().filter(|_| is_replica && has_left)?;
+            Some(format!(
+                "its replica {} {trouble} on {}",
+                other.name(),
+                self.state.host_name(&placement.host)
+            ))
+        })
+    }
+
+    /// Aborts a planned move that cannot succeed, as soon as no new instance can run.
+    pub(super) fn supervise_handover(&mut self, group: &Group<'a>) {
+        let state = self.state;
+        let moving = group
+            .members
+            .iter()
+            .filter(|member| member.container.is_handing_over());
+        let aborted: Vec<(&Member<'a>, String)> = moving
+            .filter_map(|member| Some((member, self.reason_to_abort(member)?)))
+            .collect();
+        for members in aborted.chunks(MAX_MOVES) {
+            let mut writes = self.writes();
+            for (
+                Member {
+                    id,
+                    container,
+                    placement,
+                    ..
+                },
+                reason,
+            ) in members
+            {
+                let Some(report) = &container.report else { continue };
+                let target = &placement.host;
+                let mut plan = Plan {
+                    reasons: vec![format!(
+                        "its move to {} was aborted: {reason}",
+                        state.host_name(target)
+                    )],
+                    from: String::new(),
+                    handover: Vec::new(),
+                    ..container.planned()
+                };
+                if container.failed().is_some() {
+                    plan.failed.insert(target.clone(), reason.clone());
+                } else if state.is_lost(target) {
+                    writes.if_gone(target).evict_staged(id, container);
+                }
+                writes
+                    .if_unchanged(id, container)
+                    .if_still(keys::container(id, "handover"), container.handover.as_ref());
+                writes
+                    .set(keys::container(id, "plan"), &plan)
+                    .set(keys::container(id, "place"), &report.placement);
+            }
+            self.send(&mut writes);
+        }
+    }
+
+    fn reason_to_abort(&mut self, member: &Member<'a>) -> Option<String> {
+        let (state, container, target) = (self.state, member.container, member.placement.value.host.as_str());
+        if state.is_lost(target) {
+            return self.unregister(target).then(|| "that host was lost".to_owned());
+        }
+        let mut coming = state
+            .moving_with(container)
+            .filter(|(_, other)| other.is_handing_over());
+        if coming.all(|(_, other)| other.failed().is_some()) {
+            return container.failed().map(|failure| failure.message.clone());
+        }
+        // A large group takes several transactions, and the store may have rejected one.
+        let is_incomplete = state
+            .moving_with(container)
+            .any(|(_, other)| other.host() != Some(target));
+        let has_paused = !state.is_ready(target);
+        ((is_incomplete || has_paused) && !container.is_old_stopped())
+            .then(|| "the cluster has changed".to_owned())
+    }
+
+    /// The host of a group is making a container that will belong to it.
+    fn has_newcomer(&self, group: &Group<'a>) -> bool {
+        let residents = self
+            .ledger()
+            .account(group.home())
+            .into_iter()
+            .flat_map(|account| &account.residents);
+        let uncreated = residents.filter(|(_, container)| container.observed().is_none());
+        let mut ties = uncreated
+            .filter_map(|(_, container)| container.requirements())
+            .flat_map(|requirements| &requirements.ties);
+        ties.any(|tie| {
+            let mut members = group.members.iter();
+            members.any(|member| {
+                member.observed.requirements.ties.contains(tie) || tie.container() == Some(member.id)
+            })
+        })
+    }
+
+    fn drop_orders(&mut self, group: &Group<'a>) {
+        for member in group
+            .members
+            .iter()
+            .filter(|member| member.container.order.is_some())
+        {
+            let key = keys::container(member.id, "order");
+            let mut writes = self.writes();
+            self.send(
+                writes
+                    .if_still(key.clone(), member.container.order.as_ref())
+                    .delete(key),
+            );
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Planned moves, and what the scheduler learns from hosts.
+
+use berth_wire::cluster::Availability;
+use serde_json::json;
+
+use super::cluster::{Cluster, in_network, on, with};
+use crate::{Health, HostFaults, Request, keys, retire};
+
+fn drain(cluster: &mut Cluster) {
+    cluster.make("a", Availability::Drain);
+    cluster.wait(0);
+}
+
+fn replica(name: &str) -> Request {
+    Request {
+        service: "web".to_owned(),
+        ..on(name, "a")
+    }
+}
+
+#[test]
+fn the_old_instance_goes_when_the_new_one_runs() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("web", "a"));
+    drain(&mut cluster);
+    assert_eq!(
+        cluster.steps,
+        ["b Create web", "a Stop web", "b Start web", "a Remove web"]
+    );
+    assert!(cluster.row("web").is_settled);
+}
+
+#[test]
+fn a_host_that_cannot_create_it_costs_no_stop() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("web", "a"));
+    cluster.broken.insert("b", 500);
+    drain(&mut cluster);
+    assert_eq!(cluster.steps, ["b Create web"]);
+    assert!(
+        cluster
+            .row("web")
+            .stays
+            .contains("can run it (b is broken): not b")
+    );
+    cluster.broken.clear();
+    drain(&mut cluster);
+    assert_eq!(cluster.running("web"), ["b"], "repeating the command tries again");
+}
+
+#[test]
+fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    for name in ["db", "web"] {
+        cluster.run(&in_network(name, "a"));
+    }
+    cluster.unstartable.push(("b", "web"));
+    drain(&mut cluster);
+    assert_eq!([cluster.running("db"), cluster.running("web")], [["a"]; 2]);
+    assert!(cluster.locals["b"].instances.is_empty());
+    assert!(
+        !cluster
+            .steps
+            .iter()
+            .any(|step| step.starts_with("a Remove") || step.starts_with("a Create"))
+    );
+}
+
+#[test]
+fn the_old_instance_runs_again_when_the_new_host_is_lost() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.run(&on("web", "a"));
+    cluster.make("c", Availability::Pause);
+    cluster.stalled.insert("a");
+    drain(&mut cluster);
+    cluster.stalled = ["b"].into();
+    cluster.wait(0);
+    assert_eq!(cluster.running("web"), [""; 0]);
+    cluster.lose(&["b"]);
+    assert_eq!(cluster.running("web"), ["a"]);
+}
+
+#[test]
+fn a_container_that_is_removed_during_its_move_stays_removed() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("web", "a"));
+    cluster.stalled.insert("a");
+    drain(&mut cluster);
+    assert!(cluster.write(&retire("web", &cluster.state.containers["web"])));
+    cluster.stalled.clear();
+    cluster.wait(0);
+    assert!(
+        cluster.state.containers.is_empty()
+            && cluster.locals.values().all(|local| local.instances.is_empty())
+    );
+}
+
+#[test]
+fn the_next_replica_moves_only_when_the_last_one_is_healthy() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    for name in ["1", "2", "3"] {
+        cluster.run(&replica(name));
+    }
+    cluster.first_health = Health::Starting;
+    drain(&mut cluster);
+    let hosts = |cluster: &Cluster| ["1", "2", "3"].map(|name| cluster.running(name).concat());
+    assert_eq!(hosts(&cluster), ["b", "a", "a"]);
+    assert!(!cluster.row("1").is_settled);
+    cluster.observed("b", "1").health = Health::Healthy;
+    cluster.wait(0);
+    cluster.observed("b", "2").health = Health::Unhealthy;
+    cluster.wait(0);
+    assert_eq!(hosts(&cluster), ["b", "b", "a"]);
+    assert_eq!(cluster.row("3").stays, "its replica 2 is unhealthy on b");
+}
+
+#[test]
+fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
+    for (of_db, before_health) in [("", false), ("web", true)] {
+        let mut cluster = Cluster::of(&["a", "b"]);
+        for (name, depends_on) in [("web", "db:service_healthy:false"), ("db", of_db)] {
+            let create = json!({ "Labels": { "com.docker.compose.project": "shop", "com.docker.compose.service": name,
+                "com.docker.compose.depends_on": depends_on } });
+            cluster.run(&Request {
+                create,
+                ..in_network(name, "a")
+            });
+        }
+        cluster.first_health = Health::Starting;
+        cluster.lose(&["a"]);
+        let on_b = |cluster: &Cluster| cluster.running("web").contains(&"b");
+        assert_eq!(on_b(&cluster), before_health);
+        cluster.observed("b", "db").health = Health::Healthy;
+        cluster.wait(0);
+        assert!(on_b(&cluster));
+    }
+}
+
+#[test]
+fn hosts_with_faults_are_passed_over() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let faults = HostFaults {
+        images: [("sha256:1".to_owned(), "no space".to_owned())].into(),
+        unreachable: ["a".to_owned()].into(),
+    };
+    cluster.set(&keys::of("faults", "c"), &faults);
+    assert_eq!(cluster.run(&with("web", |_| {})), "b");
+    assert_eq!(cluster.row("web").fail_over, "it moves; a keeps its image ready");
+    cluster.make("a", Availability::Pause);
+    cluster.wait(0);
+    assert_eq!(
+        cluster.row("web").fail_over,
+        "it moves when another host fits; none does now"
+    );
+}

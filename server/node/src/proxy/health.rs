@@ -1,0 +1,97 @@
+//! Leaves a member that is cut off or silent, as long as another one is healthy. Such a member may keep its connections open, and
+//! a watch there would wait forever.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::{Body, Frame, SizeHint};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::members::Members;
+use crate::peers::wire;
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RESPONSE_BYTES: usize = 4 << 10;
+
+/// Keeps [`Members::abandoned`] current. One failed probe may be an election; two in a row count.
+pub(super) async fn monitor(members: Arc<Members>) {
+    let mut suspected = BTreeSet::new();
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let (urls, mut probes) = (members.urls(), JoinSet::new());
+        for url in urls.iter().filter(|_| urls.len() > 1).cloned() {
+            let members = Arc::clone(&members);
+            probes.spawn(async move {
+                (timeout(PROBE_TIMEOUT, probe(&members, &url)).await != Ok(Some(()))).then_some(url)
+            });
+        }
+        let mut failed: BTreeSet<String> = probes.join_all().await.into_iter().flatten().collect();
+        if failed.len() == urls.len() {
+            failed.clear();
+        }
+        let abandoned: BTreeSet<String> = failed.intersection(&suspected).cloned().collect();
+        for url in abandoned.difference(&members.abandoned.borrow()) {
+            tracing::warn!(member = url, "a member is unhealthy: its connections are closed");
+        }
+        members
+            .abandoned
+            .send_if_modified(|known| std::mem::replace(known, abandoned.clone()) != abandoned);
+        suspected = failed;
+    }
+}
+
+/// None for an unhealthy member.
+async fn probe(members: &Members, url: &str) -> Option<()> {
+    let request = Request::builder()
+        .uri("/health")
+        .header(header::HOST, wire::place(url)?.1);
+    let response = members
+        .upstream
+        .send(url, request.body(Full::default()).ok()?)
+        .await
+        .ok()?;
+    let is_healthy = !response.status().is_server_error();
+    // Reading it to its end keeps the connection.
+    Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+        .collect()
+        .await
+        .ok()?;
+    is_healthy.then_some(())
+}
+
+/// The body of a member's response, which ends when that member is abandoned. Clients repeat a watch that ends without an event.
+pub(super) struct UntilAbandoned<B> {
+    pub(super) body: B,
+    pub(super) abandoned: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for UntilAbandoned<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        match Pin::new(&mut self.body).poll_frame(context) {
+            Poll::Pending => self.abandoned.as_mut().poll(context).map(|()| None),
+            ready @ Poll::Ready(_) => ready,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,125 @@
+//! A planned move gives the old container up only when the new one runs, and a moved container is complete.
+
+use std::net::TcpListener;
+
+use berth_harness::{Hosts, until};
+
+use crate::{PATIENCE, at_cluster, cluster, door, expect_why, host_of, only_on, running_on, sleeper};
+
+fn compose_up(hosts: &Hosts, at: u8, file: &str) {
+    let path = hosts.path(at, "compose.yaml");
+    std::fs::write(&path, file).unwrap();
+    only_on(hosts, at, || {
+        at_cluster(hosts, at, &["compose", "-f", &path.to_string_lossy(), "up", "-d"])
+    })
+    .ok();
+}
+
+#[test]
+fn a_port_of_a_host_program_is_avoided_and_stops_no_container() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    let program = hosts.lan.on(0, || TcpListener::bind("0.0.0.0:8000").unwrap());
+    sleeper(&docker, "web", "--restart always -p 8000:80").ok();
+    assert_eq!(host_of(&docker, "web"), 1);
+    let started = || docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", "web"]);
+    let before = started();
+    let drained = hosts.berth(0, &["drain", "host1"]);
+    assert!(
+        drained.code == 1 && drained.stdout.contains("a program of host0 has port 8000/tcp"),
+        "{drained:?}"
+    );
+    assert_eq!(started(), before);
+    docker.ok(&["create", "-p", "8000:80", "app", "true"]);
+    drop(program);
+    hosts.berth(0, &["drain", "host1"]).ok();
+    assert_eq!(running_on(&hosts, 0), ["web"]);
+}
+
+#[test]
+fn the_old_container_runs_again_with_its_files_if_the_new_one_does_not_start() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    // Its program is no part of its image.
+    only_on(&hosts, 1, || {
+        docker.ok(&[
+            "create",
+            "--name",
+            "odd",
+            "--stop-signal",
+            "KILL",
+            "app",
+            "/tmp/sleep",
+            "10000",
+        ])
+    });
+    docker.ok(&["cp", "/bin/busybox", "odd:/tmp/sleep"]);
+    docker.ok(&["start", "odd"]);
+    docker.ok(&["exec", "odd", "sh", "-c", "echo kept > /tmp/file"]);
+    let drained = hosts.berth(0, &["drain", "host1"]);
+    assert!(
+        drained.code == 1 && drained.stdout.contains("odd stays: no host fits"),
+        "{drained:?}"
+    );
+    assert_eq!(docker.ok(&["exec", "odd", "cat", "/tmp/file"]), "kept");
+    assert_eq!(hosts.docker(0)[0].ok(&["ps", "-aq"]), "");
+}
+
+#[test]
+fn a_drain_waits_for_each_replica_and_names_the_data_that_stays() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    for name in ["one", "two"] {
+        let flags = "-v /data --health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
+        only_on(&hosts, 1, || sleeper(&docker, name, flags)).ok();
+    }
+    let drained = std::thread::scope(|scope| {
+        let drain = scope.spawn(|| hosts.berth(0, &["drain", "host1"]));
+        expect_why(&hosts, 0, "one", "is starting on host0");
+        assert_eq!(running_on(&hosts, 1), ["two"]);
+        docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
+        expect_why(&hosts, 0, "two", "is starting on host0");
+        assert!(!drain.is_finished());
+        docker.ok(&["exec", "two", "touch", "/tmp/ready"]);
+        drain.join().unwrap()
+    });
+    assert!(
+        drained
+            .ok()
+            .contains("two moved to host0; the data of its anonymous volume at /data stays on host1"),
+        "{drained:?}"
+    );
+}
+
+#[test]
+fn a_project_fails_over_in_order_and_with_its_inline_configs() {
+    let mut hosts = cluster(3);
+    let file = r#"
+name: shop
+networks: {default: {driver: bridge}}
+configs: {settings: {content: "live"}}
+services:
+  web:
+    image: app
+    restart: always
+    stop_signal: SIGKILL
+    command: sh -c "wget -qO- http://db/ || echo too early; exec sleep 10000"
+    configs: [settings]
+    depends_on: {db: {condition: service_healthy}}
+  db:
+    image: app
+    restart: always
+    stop_signal: SIGKILL
+    command: sh -c "sleep 2; exec httpd -f -p 80 -h /www"
+    healthcheck: {test: [CMD, wget, -qO-, "http://127.0.0.1/"], interval: 300ms, retries: 1000}
+"#;
+    compose_up(&hosts, 1, file);
+    expect_why(&hosts, 0, "shop-web-1", "keeps its image ready");
+    hosts.power_off(1);
+    let docker = door(&hosts, 0);
+    let log = until("the output of the new web", 2 * PATIENCE, || {
+        Some(docker.run(&["logs", "shop-web-1"]).stdout).filter(|log| !log.is_empty())
+    });
+    assert_eq!(log, "hello from the container\n");
+    assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
+}

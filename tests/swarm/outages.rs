@@ -1,0 +1,152 @@
+//! The scheduler learns of a host's own failures, and what should run does so again after an outage.
+
+use berth_harness::{Hosts, need_root, until};
+
+use crate::processes::{cgroups, end, sleepers};
+use crate::{
+    PATIENCE, berth, cluster, door, expect_lost, expect_voters, expect_why, host_of, only_on, running_on,
+    shell, sleeper,
+};
+
+#[test]
+fn a_host_without_space_for_the_image_is_no_standby() {
+    need_root();
+    let hosts = Hosts::start_with_disks(&berth(), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    hosts.berth(1, &["rmi", "app"]).ok();
+    hosts.berth(2, &["rmi", "app"]).ok();
+    // The engine keeps 1 GiB free.
+    hosts.leave_free(1, 900);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 0, || sleeper(&docker, "web", "--restart always")).ok();
+    expect_why(&hosts, 0, "web", "host2 keeps its image ready");
+}
+
+#[test]
+fn a_host_that_the_others_cannot_reach_gets_no_container() {
+    let hosts = cluster(3);
+    shell(&hosts, 2, "iptables -A INPUT -p tcp --dport 2377 -j DROP");
+    let docker = door(&hosts, 0);
+    for name in ["1", "2", "3", "4"].map(|number| format!("web{number}")) {
+        sleeper(&docker, &name, "").ok();
+        assert_ne!(host_of(&docker, &name), 2);
+    }
+    until("no container on host2", PATIENCE, || {
+        hosts.docker(2)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
+    });
+}
+
+#[test]
+fn a_single_container_ends_with_its_keeper() {
+    let mut hosts = cluster(1);
+    sleeper(
+        &door(&hosts, 0),
+        "one",
+        "--user app --restart always -l berth.single=true",
+    )
+    .ok();
+    let cgroups = cgroups(&hosts, 1);
+    let keeper = sleepers(&cgroups)[0].keeper().unwrap();
+    hosts.process(0).kill();
+    end(keeper);
+    until("the end of the container", PATIENCE, || {
+        sleepers(&cgroups).is_empty().then_some(())
+    });
+}
+
+#[test]
+fn containers_run_again_after_an_outage_whatever_their_restart_policies_say() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 1, || {
+        sleeper(&docker, "moves", "-e reschedule:on-node-failure").ok();
+        sleeper(&docker, "plain", "").ok();
+        sleeper(&docker, "single", "--restart on-failure:1 -l berth.single=true").ok();
+    });
+    expect_why(&hosts, 0, "single", "keeps its image ready");
+    docker.ok(&["node", "update", "--availability", "pause", "host0"]);
+    let expect = |hosts: &Hosts, names: &[&str]| {
+        until(&format!("{names:?}"), PATIENCE, || {
+            (running_on(hosts, 1) == names).then_some(())
+        })
+    };
+    hosts.lan.isolate(1);
+    let cgroups = cgroups(&hosts, 2);
+    until("the kill at the deadline", PATIENCE, || {
+        (sleepers(&cgroups).len() == 2).then_some(())
+    });
+    expect_lost(&hosts, 0, 1);
+    hosts.lan.heal();
+    until("the single container", PATIENCE, || {
+        (sleepers(&cgroups).len() == 3).then_some(())
+    });
+    hosts.power_off(1);
+    hosts.lan.heal();
+    hosts.begin_with(1, "host1", &["--stop-containers"]);
+    expect(&hosts, &["moves", "single"]);
+    assert!(hosts.process(1).stop().success());
+    hosts.begin(1, "host1");
+    expect(&hosts, &["moves", "single"]);
+}
+
+#[test]
+fn an_announced_shutdown_fails_over_without_the_minute_of_an_upgrade() {
+    need_root();
+    // The marker is in a /run of this thread's own.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    let mut mount = std::process::Command::new("sh");
+    berth_harness::run(
+        mount.args(["-ec", "mount --make-rprivate /; mount -t tmpfs run /run"]),
+        PATIENCE,
+    )
+    .ok();
+    let mut hosts = cluster(2);
+    only_on(&hosts, 1, || sleeper(&door(&hosts, 0), "web", "--restart always")).ok();
+    std::fs::write("/run/berth-shutdown", "").unwrap();
+    assert!(hosts.process(1).stop().success());
+    until("web on host0", PATIENCE, || {
+        (running_on(&hosts, 0) == ["web"]).then_some(())
+    });
+}
+
+#[test]
+fn why_promises_no_fail_over_without_a_majority() {
+    let hosts = cluster(2);
+    only_on(&hosts, 0, || sleeper(&door(&hosts, 0), "web", "--restart always")).ok();
+    expect_why(&hosts, 1, "web", "without it the store has no majority");
+}
+
+#[test]
+fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_removed() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 1, || sleeper(&docker, "web", "--restart always")).ok();
+    hosts.lan.isolate(1);
+    until("the fail-over", PATIENCE, || {
+        (running_on(&hosts, 0) == ["web"]).then_some(())
+    });
+    hosts.berth(0, &["hosts", "rm", "host1"]).ok();
+    hosts.berth(1, &["leave", "--force"]).ok();
+    hosts.lan.heal();
+    hosts.join_all();
+    crate::expect_listed(&docker, &["--format", "{{.Names}}"], &["web.host1"]);
+    until("the removal", PATIENCE, || {
+        (docker.run(&["rm", "-f", "web.host1"]).code == 0 && running_on(&hosts, 1).is_empty()).then_some(())
+    });
+    assert_eq!(running_on(&hosts, 0), ["web"]);
+}
+
+#[test]
+fn etcdctl_names_a_member_that_is_down() {
+    let mut hosts = cluster(3);
+    hosts.power_off(2);
+    until("an unhealthy endpoint", PATIENCE, || {
+        let mut etcdctl = std::process::Command::new("etcdctl");
+        etcdctl
+            .env("ETCDCTL_API", "3")
+            .args(["--command-timeout=2s", "endpoint", "health", "--cluster"]);
+        let health = hosts.lan.on(0, || berth_harness::run(&mut etcdctl, PATIENCE));
+        (health.code != 0 && health.stderr.contains("http://192.0.2.3:2379 is unhealthy")).then_some(())
+    });
+}

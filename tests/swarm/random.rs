@@ -1,0 +1,208 @@
+//! Users and faults in an order that a seed gives, on real processes. The oracle knows only what the users were told.
+//!
+//! `BERTH_FAULT_SEED` repeats a run, as far as timing allows. `BERTH_RANDOM_BINARY` tests another build.
+
+mod faults;
+mod oracle;
+mod users;
+
+use std::collections::BTreeSet;
+use std::panic::catch_unwind;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use berth_harness::{Berth, Finished, Hosts, need_root, rounds, run, until};
+
+use crate::processes::cgroups;
+use crate::{PATIENCE, berth, expect_voters};
+
+/// Two hosts are as frequent as three.
+const SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
+const STEPS: usize = 40;
+/// After this time a user gives a command up, and does not know its outcome.
+const COMMAND_TIMEOUT: &str = "12";
+/// Runs at the same time, in the full run.
+const THREADS: u64 = 4;
+
+/// What a user believes about a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Expected {
+    Running,
+    Stopped,
+    Removed,
+    Unknown,
+}
+
+#[derive(Debug, Clone)]
+struct Container {
+    id: String,
+    /// See [`crate::processes::Sleeper`]; odd for `berth.single`.
+    mark: u32,
+    expected: Expected,
+    /// Each is none after a command without a clear outcome.
+    name: Option<String>,
+    cpu_shares: Option<u32>,
+    /// The content of `/version` when it first ran.
+    version: Option<String>,
+    volume: Option<usize>,
+}
+
+#[derive(Debug)]
+struct World {
+    hosts: Hosts,
+    count: u8,
+    cgroups: Vec<String>,
+    random: fastrand::Rng,
+    started: Instant,
+    powered_off: BTreeSet<u8>,
+    /// Hosts that have left, or whose `leave` or `join` had no clear outcome.
+    outside: BTreeSet<u8>,
+    /// The last byte of each host's address.
+    addresses: Vec<u8>,
+    containers: Vec<Container>,
+    /// The acknowledged lines of each volume.
+    volumes: Vec<Vec<String>>,
+    keys: Vec<String>,
+    serial: u32,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let count = SIZES[random.usize(..SIZES.len())];
+        let binary = std::env::var_os("BERTH_RANDOM_BINARY").map_or_else(berth, Berth::new);
+        let hosts = Hosts::start_with_disks(&binary, count);
+        hosts.join_all();
+        expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+        Self {
+            cgroups: cgroups(&hosts, count),
+            hosts,
+            count,
+            random,
+            started: Instant::now(),
+            powered_off: BTreeSet::new(),
+            outside: BTreeSet::new(),
+            addresses: (1..=count).collect(),
+            containers: Vec::new(),
+            volumes: Vec::new(),
+            keys: Vec::new(),
+            serial: 0,
+        }
+    }
+
+    #[allow(clippy::print_stdout, reason = "it is shown when the test fails")]
+    fn log(&self, text: &str) {
+        println!(
+            "{} {:5.1} s: {text}",
+            self.hosts.cgroup(0),
+            self.started.elapsed().as_secs_f32()
+        );
+    }
+
+    /// Runs `berth` on a host against one of its sockets, without logging it.
+    fn query(&self, at: u8, socket: &str, arguments: &[&str]) -> Finished {
+        let mut command = Command::new("timeout");
+        command.arg(COMMAND_TIMEOUT).arg(self.hosts.binary().program());
+        command
+            .arg(format!("--host=unix://{}", self.hosts.path(at, socket).display()))
+            .args(arguments);
+        self.hosts
+            .lan
+            .on(at, || run(command.stdin(std::process::Stdio::null()), PATIENCE))
+    }
+
+    fn command(&self, at: u8, socket: &str, arguments: &[&str]) -> Finished {
+        let finished = self.query(at, socket, arguments);
+        let line: Vec<&str> = arguments
+            .iter()
+            .map(|argument| argument.get(..28).unwrap_or(argument))
+            .collect();
+        self.log(&format!(
+            "host{at}: {} = {} {}",
+            line.join(" "),
+            finished.code,
+            finished.stderr.trim()
+        ));
+        finished
+    }
+
+    fn step(&mut self) {
+        if self.random.u8(..100) < 25 {
+            self.fault();
+            let end = Instant::now() + Duration::from_millis(self.random.u64(..3_000));
+            until("the next step", PATIENCE, || {
+                (Instant::now() >= end).then_some(())
+            });
+        } else {
+            self.act();
+        }
+        for at in (0..self.count).filter(|at| !self.powered_off.contains(at)) {
+            assert_eq!(
+                self.hosts.process(at).ended(),
+                None,
+                "the process of host{at} has ended"
+            );
+        }
+    }
+}
+
+/// Sets its flag also when the run panics.
+struct Done<'a>(&'a AtomicBool);
+
+impl Drop for Done<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn play(seed: u64) {
+    let mut world = World::new(seed);
+    world.log(&format!("seed {seed}, {} hosts", world.count));
+    let (cgroups, is_done) = (world.cgroups.clone(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| oracle::watch_singles(&cgroups, &is_done));
+        let _done = Done(&is_done);
+        (0..STEPS).for_each(|_| world.step());
+        world.repair();
+        world.check();
+    });
+}
+
+/// Plays one seed; in the full run fifty, from a new one on.
+fn play_from(fixed: u64) {
+    need_root();
+    let first = berth_harness::seed(fixed);
+    let count = if std::env::var_os("BERTH_FAULT_SEED").is_some() {
+        1
+    } else {
+        rounds(1, 50)
+    };
+    let next = AtomicU64::new(0);
+    let work = || -> Vec<u64> {
+        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+            .take_while(|offset| *offset < count);
+        taken
+            .map(|offset| first.wrapping_add(offset))
+            .filter(|seed| catch_unwind(|| play(*seed)).is_err())
+            .collect()
+    };
+    let failed: Vec<u64> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(work)).collect();
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
+    });
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+#[test]
+fn users_get_what_they_were_told_with_the_first_seed() {
+    play_from(1);
+}
+
+#[test]
+fn users_get_what_they_were_told_with_the_second_seed() {
+    play_from(2);
+}

@@ -1,0 +1,186 @@
+//! What has to hold, by what users were told and by the processes that really run.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use berth_harness::until;
+use serde_json::Value;
+
+use super::users::{CLUSTER, OWN};
+use super::{Container, Expected, World};
+use crate::keys;
+use crate::processes::{Sleeper, sleepers};
+
+/// After the last fault.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What does not hold.
+type Checked = Result<(), String>;
+
+fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Checked {
+    holds.then_some(()).ok_or_else(otherwise)
+}
+
+/// No `berth.single` container runs twice at any time.
+pub(super) fn watch_singles(cgroups: &[String], is_done: &AtomicBool) {
+    until("the end of the run", Duration::from_secs(3_600), || {
+        let singles: Vec<Sleeper> = sleepers(cgroups)
+            .into_iter()
+            .filter(|process| process.mark % 2 == 1)
+            .collect();
+        for (one, other) in singles
+            .iter()
+            .flat_map(|one| singles.iter().map(move |other| (one, other)))
+        {
+            if one.mark == other.mark && one.host < other.host {
+                // A scan takes time, so one may have ended before the other began.
+                let again = sleepers(cgroups);
+                assert!(
+                    !(again.contains(one) && again.contains(other)),
+                    "a single container runs twice: {one:?}, {other:?}"
+                );
+            }
+        }
+        is_done.load(Ordering::Relaxed).then_some(())
+    });
+}
+
+/// The last violation, for the message of a timeout.
+struct Violation(RefCell<String>);
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the cluster to settle: {}", self.0.borrow())
+    }
+}
+
+impl World {
+    pub(super) fn check(&self) {
+        let violation = Violation(RefCell::default());
+        until(&violation, SETTLE_TIMEOUT, || {
+            self.check_state()
+                .map_err(|error| violation.0.replace(error))
+                .ok()
+        });
+        for key in &self.keys {
+            assert_eq!(
+                self.query(0, OWN, &["get", "--quorum", key]).ok(),
+                "acknowledged",
+                "{key}"
+            );
+        }
+        for (volume, lines) in self
+            .volumes
+            .iter()
+            .enumerate()
+            .filter(|(_, lines)| !lines.is_empty())
+        {
+            let mount = format!("v{volume}:/data");
+            let log = self
+                .command(
+                    self.count - 1,
+                    CLUSTER,
+                    &["run", "--rm", "-v", &mount, "app", "cat", "/data/log"],
+                )
+                .stdout;
+            assert!(
+                lines.iter().all(|line| log.lines().any(|read| read == line)),
+                "volume v{volume} has {log:?}, and got {lines:?}"
+            );
+        }
+    }
+
+    fn check_state(&self) -> Checked {
+        let processes = sleepers(&self.cgroups);
+        for container in &self.containers {
+            let own: Vec<&Sleeper> = processes
+                .iter()
+                .filter(|process| process.mark == container.mark)
+                .collect();
+            self.check_container(container, &own).map_err(|error| {
+                let why = self.query(0, OWN, &["why", &container.id]);
+                format!("{container:?} {error}; why: {}{}", why.stdout, why.stderr)
+            })?;
+        }
+        (0..self.count).try_for_each(|at| self.check_status(at, &processes))
+    }
+
+    fn check_container(&self, container: &Container, processes: &[&Sleeper]) -> Checked {
+        let allowed = match container.expected {
+            Expected::Running => 1..=1,
+            Expected::Stopped | Expected::Removed => 0..=0,
+            Expected::Unknown => 0..=1,
+        };
+        require(allowed.contains(&processes.len()), || {
+            format!("runs as {processes:?}")
+        })?;
+        if let (Some(version), [process]) = (&container.version, processes) {
+            let found = process.read("/version").unwrap_or_default();
+            require(found == *version, || format!("runs on the image {found:?}"))?;
+        }
+        if container.expected == Expected::Unknown {
+            return Ok(());
+        }
+        let inspected = self.query(0, CLUSTER, &["inspect", &container.id]);
+        if container.expected == Expected::Removed {
+            return require(inspected.code != 0, || "is back".to_owned());
+        }
+        let document: Value = serde_json::from_str(&inspected.stdout).unwrap_or_default();
+        let (name, shares) = (&document[0]["Name"], &document[0]["HostConfig"]["CpuShares"]);
+        require(inspected.code == 0, || {
+            format!("cannot be inspected: {}", inspected.stderr)
+        })?;
+        require(
+            container
+                .name
+                .as_ref()
+                .is_none_or(|wanted| *name == format!("/{wanted}")),
+            || format!("has the name {name}"),
+        )?;
+        require(
+            container.cpu_shares.is_none_or(|wanted| *shares == wanted),
+            || format!("has {shares} shares"),
+        )
+    }
+
+    /// `berth hosts` and the lookups on a host.
+    fn check_status(&self, at: u8, processes: &[Sleeper]) -> Checked {
+        let count_on = |host: u8| processes.iter().filter(|process| process.host == host).count();
+        let shown = |row: &Value| {
+            format!(
+                "{} {} {} {}",
+                row["host"]["name"], row["host"]["address"], row["silent"], row["running"]
+            )
+        };
+        let rows: Vec<String> = self.rows(at).unwrap_or_default().iter().map(shown).collect();
+        let address = |host: u8| format!("192.0.2.{}", self.addresses[usize::from(host)]);
+        let real: Vec<String> = (0..self.count)
+            .map(|host| format!(r#""host{host}" "{}" null {}"#, address(host), count_on(host)))
+            .collect();
+        require(rows == real, || {
+            format!("host{at} lists {rows:?} instead of {real:?}")
+        })?;
+        let services =
+            keys(&self.hosts, at, "GET", "/v2/keys/services?recursive=true", "").unwrap_or_default();
+        let children = |node: &Value| node["nodes"].as_array().cloned().unwrap_or_default();
+        let ports = children(&services["node"])
+            .into_iter()
+            .flat_map(|service| children(&service));
+        let registered: BTreeSet<String> = ports
+            .filter_map(|port| port["value"].as_str().map(str::to_owned))
+            .collect();
+        let is_true = (0..self.count).all(|host| {
+            registered
+                .iter()
+                .filter(|value| value.starts_with(&format!("{}:", address(host))))
+                .count()
+                == count_on(host)
+        });
+        require(is_true && registered.len() == processes.len(), || {
+            format!("host{at} finds {registered:?} for {processes:?}")
+        })
+    }
+}
