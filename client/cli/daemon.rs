@@ -10,6 +10,7 @@ pub(crate) mod hosts;
 pub(crate) mod inodes;
 pub(crate) mod links;
 pub(crate) mod log;
+mod mounted_sockets;
 pub(crate) mod neighbours;
 pub(crate) mod notify;
 pub(crate) mod proxy;

@@ -105,12 +105,14 @@ fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
 
 #[test]
 fn a_container_that_no_host_can_create_is_listed_and_removed() {
-    let hosts = cluster(2);
+    let mut hosts = cluster(2);
     let docker = door(&hosts, 1);
     docker.ok(&["network", "create", "back"]);
     run_on_last(&docker, 2, &["web"], "--stop-signal KILL --network back");
+    crate::expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.docker(0)[0].ok(&["network", "create", "back"]);
-    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    hosts.power_off(1);
+    let docker = door(&hosts, 0);
     crate::expect_listed(&docker, &["-a"], &["web", "tries again"]);
     docker.ok(&["rm", "-f", "web"]);
     sleeper(&docker, "web", "").ok();

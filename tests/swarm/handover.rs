@@ -30,7 +30,8 @@ fn a_port_of_a_host_program_is_avoided_and_stops_no_container() {
         "{drained:?}"
     );
     assert_eq!(started(), before);
-    docker.ok(&["create", "-p", "8000:80", "app", "true"]);
+    // Where no host has the port free, it is created all the same, and only its start fails.
+    docker.ok(&["rm", &docker.ok(&["create", "-p", "8000:80", "app", "true"])]);
     drop(program);
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["web"]);

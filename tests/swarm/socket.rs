@@ -100,3 +100,33 @@ fn a_name_leads_to_the_containers_own_address_on_its_host() {
         });
     }
 }
+
+#[test]
+fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
+    let mut hosts = cluster(1);
+    let (own, shared) = (hosts.path(0, "berth.sock"), hosts.path(0, "cluster.sock"));
+    let flags = format!(
+        "-v {}:/own.sock:ro -v {}:/tmp/cluster.sock",
+        own.display(),
+        shared.display()
+    );
+    sleeper(&hosts.docker(0)[0], "traefik", &flags).ok();
+    let pid = hosts.docker(0)[0].ok(&["inspect", "-f", "{{.State.Pid}}", "traefik"]);
+    for _ in 0..2 {
+        assert!(hosts.process(0).stop().success());
+        hosts.begin(0, "host0");
+        for name in ["own.sock", "tmp/cluster.sock"] {
+            let path = std::path::PathBuf::from(format!("/proc/{pid}/root/{name}"));
+            until(name, PATIENCE, || {
+                berth_harness::request_unix(&path, "GET", "/_ping", &[], b"").ok()
+            });
+        }
+    }
+    until("a read-only mount", PATIENCE, || {
+        (hosts.docker(0)[0]
+            .run(&["exec", "traefik", "touch", "/own.sock"])
+            .code
+            != 0)
+            .then_some(())
+    });
+}

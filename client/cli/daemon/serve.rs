@@ -297,6 +297,7 @@ async fn start_engine(
         let addresses: Vec<String> = daemon.tcp_addrs().iter().map(ToString::to_string).collect();
         tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
     }
+    tokio::spawn(super::mounted_sockets::renew(socket.clone()));
     tracing::info!(socket = %socket.display(), data = %data_dir.display(), "engine ready");
     Ok(EngineHalf { daemon, announcing })
 }

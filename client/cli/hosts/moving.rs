@@ -37,33 +37,53 @@ pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
         ));
         return Ok(0);
     }
-    let moved = follow_drain(&engine, &name, before).await?;
-    let code = what_is_left(&engine, &name).await?;
+    let followed = follow_drain(&engine, &name, before).await?;
     let mut rows = engine.placements(None).await?;
-    rows.retain(|row| moved.contains(&row.id) && !row.waits.is_empty());
-    for row in &rows {
+    // The host's own report of what runs there lags behind a move that was just aborted.
+    let has_failed = |row: &PlacementRow| {
+        row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
+    };
+    rows.retain(|row| followed.contains(&row.id) && has_failed(row));
+    for row in rows.iter().filter(|row| row.host != name) {
         note(&format!("{} {}", row.name, row.waits));
     }
-    Ok(if rows.is_empty() { code } else { FAILED })
+    if rows.is_empty() {
+        return what_is_left(&engine, &name).await;
+    }
+    note(&format!(
+        "{name} is drained, but not all of its containers run elsewhere: see berth why {}",
+        rows[0].name
+    ));
+    Ok(FAILED)
 }
 
-/// Reports each container of a drained host when it has moved or stays. Returns the ids of those that moved.
+/// Reports each container of a drained host when it has moved or stays. Returns their ids.
 async fn follow_drain(
     engine: &EngineClient,
     name: &str,
     mut all: Vec<PlacementRow>,
 ) -> Result<Vec<String>, Failure> {
     let mut open: BTreeMap<String, Progress> = BTreeMap::new();
-    let (mut done, mut moved) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    // An earlier command may have begun a move.
+    let origin = format!("moved from {name},");
+    let is_leaving = |row: &PlacementRow| {
+        row.host == name
+            || !row.is_settled
+                && row
+                    .reasons
+                    .first()
+                    .is_some_and(|reason| reason.starts_with(&origin))
+    };
     loop {
         for row in all
             .iter()
-            .filter(|row| row.host == name && !done.contains(&row.id))
+            .filter(|row| is_leaving(row) && !done.contains(&row.id))
         {
             open.entry(row.id.clone()).or_default();
         }
         if open.is_empty() {
-            return Ok(moved);
+            return Ok(done);
         }
         sleep(POLL_INTERVAL).await;
         all = engine.placements(None).await?;
@@ -77,7 +97,7 @@ async fn follow_drain(
             };
             let stays = [
                 &row.stays,
-                if drained.silent.is_some() {
+                if drained.silent.is_some() || row.waits.contains(" tries again: ") {
                     &row.waits
                 } else {
                     &row.stays
@@ -89,7 +109,6 @@ async fn follow_drain(
                 Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
                 None if row.host != name && row.is_settled => {
                     print_line(&format!("{} moved to {}{}", row.name, row.host, left_data(row)))?;
-                    moved.push(id.clone());
                 }
                 None => {
                     progress.report(row);

@@ -107,6 +107,9 @@ impl World {
                 return instance.into_iter().for_each(|instance| instance.staged = None);
             }
             Step::Stop => {
+                if let Some(process) = &mut self.hosts[host].process {
+                    process.lease_clock.release(id);
+                }
                 self.stop(host, id);
                 true
             }

@@ -52,6 +52,7 @@ pub(crate) struct AgentState {
     pub(crate) engines: Arc<Engines>,
     pub(crate) records: Records,
     pub(crate) fencing: Fencing,
+    interrupted: gate::Interrupted,
     pub(crate) events: EngineEvents,
     /// The short ids of the containers that are registered in the store; none until that is known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
@@ -69,8 +70,10 @@ impl AgentState {
         engines: Arc<Engines>,
         deadlines: watch::Sender<Deadlines>,
     ) -> Result<Self, ClusterError> {
+        let records = Records::open(&identity.folder, &identity.id)?;
         Ok(Self {
-            records: Records::open(&identity.folder, &identity.id)?,
+            interrupted: gate::Interrupted::open(&identity.folder, |id| records.get(id).is_some()),
+            records,
             identity,
             store,
             engines,
@@ -190,7 +193,7 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
             };
         }
         Step::Stop => {
-            let is_stopped = persist(&id, agent.engines.local().stop(&id)).await;
+            let is_stopped = persist(&id, steps::stop(&agent, &id)).await;
             return Outcome {
                 completed: is_stopped.then_some(placement),
                 ..outcome

@@ -303,15 +303,19 @@ impl<'a> Demand<'a> {
 }
 
 impl<'a> Check<'a> {
-    /// Excludes the hosts that have lately failed to fetch an image of a group.
-    pub(crate) fn can_fetch(state: &'a State, group: &Group<'_>) -> Self {
-        let failures = state.faults.iter().filter_map(|(host, faults)| {
-            let mut images = group.members.iter().map(|member| &member.request.image.id);
-            Some((
-                host.as_str(),
-                images.find_map(|image| faults.value.images.get(image))?,
-            ))
-        });
+    /// Excludes the hosts that have failed to fetch an image of a group, after the index `since` of the store.
+    pub(crate) fn can_fetch(state: &'a State, group: &Group<'_>, since: u64) -> Self {
+        let failures = state
+            .faults
+            .iter()
+            .filter(|(_, faults)| faults.index > since)
+            .filter_map(|(host, faults)| {
+                let mut images = group.members.iter().map(|member| &member.request.image.id);
+                Some((
+                    host.as_str(),
+                    images.find_map(|image| faults.value.images.get(image))?,
+                ))
+            });
         let (hosts, errors): (Vec<&str>, Vec<&String>) = failures.unzip();
         Self::Outside(
             format!(

@@ -107,7 +107,7 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
     );
     demand.filters = vec![
         Check::Outside(String::new(), vec![group.home()]),
-        Check::can_fetch(state, group),
+        Check::can_fetch(state, group, 0),
     ];
     // The stand-by may have filled up since it was chosen.
     let standby = group

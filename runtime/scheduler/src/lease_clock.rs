@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::documents::Request;
 use crate::reconcile::{Agent, may_run};
-use crate::state::{Container, State};
+use crate::state::State;
 
 /// The label that asks for it, with the value `true`.
 pub const SINGLE_LABEL: &str = "berth.single";
@@ -81,17 +81,17 @@ impl LeaseClock {
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.see(state);
         let instance = (id.to_owned(), generation);
-        let is_released =
-            |one: &Container| one.is_handing_over() && one.is_old_stopped() && one.host() != Some(agent.host);
-        if state.containers.get(id).is_some_and(is_released) {
-            self.held.remove(&instance);
-        }
         // One that is handed over has its time to stop: the next host waits for that.
         if self.held.contains(&instance) || self.awaited.is_none() && may_run(state, agent, id, generation) {
             self.held.insert(instance);
             return self.until;
         }
         Duration::ZERO
+    }
+
+    /// A planned move has stopped a container: it starts here again only if it is placed back.
+    pub fn release(&mut self, id: &str) {
+        self.retain(|held| held != id);
     }
 
     /// Forgets the containers that the host does not have any more.

@@ -41,6 +41,10 @@ impl Fencing {
         self.lease_clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn release(&self, id: &str) {
+        self.lease_clock().release(id);
+    }
+
     /// The store does not have the host's lease.
     pub(crate) fn lose(&self) {
         self.lease_clock().lose();

@@ -1,47 +1,88 @@
 //! Holds back the containers that the engine wants to start after its own start: they may have moved meanwhile.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::{Reschedule, may_run};
 
 use super::AgentState;
-use crate::error::ClusterError;
+use super::records::Record;
+use crate::identity::own_host::Folder;
 
-/// The ids of the containers that ran when the host was last shut down, one on each line.
-const STOPPED_BY_SHUTDOWN: &str = "stopped-by-shutdown";
+/// The ids of the containers that an outage has ended and that have not started since, one on each line.
+const INTERRUPTED: &str = "interrupted";
+
+/// That file, which outlasts a second outage during the wait for the cluster.
+#[derive(Debug)]
+pub(super) struct Interrupted {
+    folder: Folder,
+    ids: Mutex<BTreeSet<String>>,
+}
+
+impl Interrupted {
+    pub(super) fn open(folder: &Folder, is_placed: impl Fn(&str) -> bool) -> Self {
+        let text = folder.read(INTERRUPTED).unwrap_or_default();
+        let ids = text
+            .lines()
+            .filter(|id| is_placed(id))
+            .map(str::to_owned)
+            .collect();
+        Self {
+            folder: folder.clone(),
+            ids: Mutex::new(ids),
+        }
+    }
+
+    fn ids(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds ids, and writes the file.
+    fn save(&self, more: impl IntoIterator<Item = String>) {
+        let mut ids = self.ids();
+        ids.extend(more);
+        if let Err(error) = self.folder.write(
+            INTERRUPTED,
+            &ids.iter().map(|id| format!("{id}\n")).collect::<String>(),
+        ) {
+            tracing::warn!(reason = %error, "only the restart policy decides which containers start again");
+        }
+    }
+
+    /// The file is written once for all containers that start together.
+    fn remove(&self, id: &str) {
+        let was_last = {
+            let mut ids = self.ids();
+            ids.remove(id) && ids.is_empty()
+        };
+        if was_last {
+            self.save([]);
+        }
+    }
+}
 
 impl AgentState {
     /// The engine is about to stop its containers.
     pub(crate) async fn record_shutdown(&self) {
         let containers = self.engines.local().containers().await.unwrap_or_default();
         let running = containers
-            .iter()
+            .into_iter()
             .filter(|one| matches!(one.state.as_str(), "running" | "restarting" | "paused"));
-        let ids: String = running.map(|one| format!("{}\n", one.id)).collect();
-        if let Err(error) = self.identity.folder.write(STOPPED_BY_SHUTDOWN, &ids) {
-            tracing::warn!(reason = %error, "only the restart policy decides which containers start again");
-        }
+        self.interrupted.save(running.map(|one| one.id));
     }
 
-    /// A container that would have failed over starts here again, if its host was back first.
+    /// A container that would have failed over starts here again, if its host was back first. So does one that its deadline ended.
     pub(crate) fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
-        let fails_over = self
-            .records
-            .get(id)
-            .is_some_and(|record| has_policy || record.request.reschedule == Reschedule::Always);
-        let was_stopped = || {
-            self.identity
-                .folder
-                .read(STOPPED_BY_SHUTDOWN)
-                .is_ok_and(|ids| ids.lines().any(|line| line == id))
+        let Some(Record { request, .. }) = self.records.get(id) else {
+            return false;
         };
-        fails_over && (was_interrupted || was_stopped())
-    }
-
-    /// The engine has made its decisions about the last shutdown.
-    pub(super) fn forget_shutdown(&self) -> Result<(), ClusterError> {
-        self.identity.folder.remove_file(STOPPED_BY_SHUTDOWN)
+        if !(has_policy || request.reschedule == Reschedule::Always || request.is_single()) {
+            self.interrupted.remove(id);
+        } else if was_interrupted {
+            self.interrupted.save([id.to_owned()]);
+        }
+        self.interrupted.ids().contains(id)
     }
 
     /// None lets the container start at once. Otherwise the result says whether it still belongs to this host.
@@ -75,6 +116,7 @@ impl AgentState {
 
     /// The engine has started that container, or will not.
     pub(crate) fn passed(&self, id: &str) {
+        self.interrupted.remove(id);
         if self.records.starting().remove(id) {
             self.events.of_container(id);
         }

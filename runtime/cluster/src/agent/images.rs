@@ -13,6 +13,10 @@ use crate::error::ClusterError;
 
 /// Pause after an image could not be fetched in advance.
 const PREFETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// After this time the scheduler may ask for an image again.
+const FAILURE_TTL: Duration = Duration::from_secs(20);
+/// A slow failure counts longer, so that all hosts of a cluster have tried before the first one is asked again.
+const FAILURE_TTL_FACTOR: u32 = 100;
 
 /// Whether the engine of this host has an image of this id or name.
 async fn is_here(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
@@ -55,14 +59,16 @@ pub(super) async fn fetch(
 
 /// Fetches the image of a container that may move here. A failure is reported to the scheduler, which then chooses another host.
 pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Container) {
+    let started = Instant::now();
     let Err(error) = fetch(agent, image, container).await else {
         return;
     };
     tracing::debug!(image = image.name, reason = %error, "cannot fetch the image in advance");
+    let expires = Instant::now() + FAILURE_TTL + started.elapsed() * FAILURE_TTL_FACTOR;
     agent
         .fetching
         .failures
-        .send_modify(|failures| drop(failures.insert(image.id.clone(), (Instant::now(), error.to_string()))));
+        .send_modify(|failures| drop(failures.insert(image.id.clone(), (expires, error.to_string()))));
     sleep(PREFETCH_RETRY_INTERVAL).await;
 }
 
@@ -129,7 +135,7 @@ fn familiar(name: &str) -> String {
 pub(crate) struct Fetching {
     /// One task fetches an image at a time; the others find it there afterwards.
     locks: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
-    /// When and why, by the image's id.
+    /// Until when it counts, and the error, by the image's id.
     pub(crate) failures: watch::Sender<BTreeMap<String, (Instant, String)>>,
 }
 

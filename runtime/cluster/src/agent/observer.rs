@@ -87,7 +87,6 @@ impl Observer {
             has_other_neighbours |= self.inspect(agent, id).await?;
         }
         if !std::mem::replace(&mut self.has_observed, true) {
-            agent.forget_shutdown()?;
             // The process has ended between the record and the create, or between the removal and the end of the record.
             for id in agent
                 .records

@@ -117,6 +117,14 @@ pub(super) async fn start(agent: &AgentState, id: &str, container: &Container) -
     Ok(())
 }
 
+/// Stops the old instance of a planned move, also one that waits for its start after a reboot.
+pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    agent.engines.local().stop(id).await?;
+    agent.fencing.release(id);
+    agent.records.starting().remove(id);
+    Ok(())
+}
+
 /// Stops and removes a container, with the networks that it leaves empty and without its volumes.
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();

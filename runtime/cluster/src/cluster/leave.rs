@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::keys::of as key;
+use berth_scheduler::{Container, ContainerState};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
@@ -75,22 +76,7 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
-        // A duplicate's containers are its original's, and a staged one is still another host's. Here they would run a second time.
-        let view = joined.store.snapshot();
-        for id in joined.agent.records.ids() {
-            let is_staged = joined
-                .agent
-                .records
-                .get(&id)
-                .is_some_and(|record| record.staged.is_some());
-            let is_elsewhere = view
-                .containers
-                .get(&id)
-                .is_some_and(|one| one.holder() != Some(&joined.identity.id));
-            if joined.identity.is_duplicate() || is_staged && is_elsewhere {
-                crate::agent::steps::remove(&joined.agent, &id).await?;
-            }
-        }
+        joined.remove_foreign_containers().await?;
         let holds_member =
             joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
         // The last host keeps the cluster's keys.
@@ -140,6 +126,7 @@ impl Cluster {
         {
             return Ok(false);
         }
+        check_no_move(&state, &own.id)?;
         let is_last = state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_last {
             check_remaining_members(&state, &own.id)?;
@@ -149,6 +136,10 @@ impl Cluster {
             self.become_gateway(joined).await?;
         }
         self.stop_agents().await;
+        // While this host has its lease, no other host starts them.
+        if let Err(error) = joined.remove_foreign_containers().await {
+            tracing::warn!(reason = %error, "a container of another host is still here");
+        }
         let deleted = if is_last {
             let transaction = Transaction {
                 conditions: vec![state.no_host_joined()],
@@ -185,6 +176,42 @@ impl Cluster {
             ))
         })
     }
+}
+
+impl Joined {
+    /// A duplicate's containers are its original's, and a staged one is still another host's. Here they would run a second time.
+    async fn remove_foreign_containers(&self) -> Result<(), ClusterError> {
+        let view = self.store.snapshot();
+        for id in self.agent.records.ids() {
+            let is_staged = self
+                .agent
+                .records
+                .get(&id)
+                .is_some_and(|record| record.staged.is_some());
+            let is_elsewhere = view
+                .containers
+                .get(&id)
+                .is_some_and(|one| one.holder() != Some(&self.identity.id));
+            if self.identity.is_duplicate() || is_staged && is_elsewhere {
+                crate::agent::steps::remove(&self.agent, &id).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// In the middle of a planned move a container may be stopped on one host and not yet started on the other.
+fn check_no_move(state: &Confirmed, own: &str) -> Result<(), ClusterError> {
+    let is_moving = |one: &&Container| {
+        matches!(
+            one.state(),
+            ContainerState::HandingOver | ContainerState::Resuming
+        ) && [one.host(), one.holder()].contains(&Some(own))
+    };
+    state.containers.values().find(is_moving).map_or(Ok(()), |one| {
+        let name = one.name();
+        Err(ClusterError::unavailable(format!("the host stays in its cluster: {name} is moving. Repeat the command when berth why {name} shows that it runs")))
+    })
 }
 
 /// A member may leave only if the others have a majority without it.

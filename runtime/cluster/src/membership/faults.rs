@@ -1,19 +1,18 @@
 //! Reports what does not work on this host, so that the scheduler chooses other hosts.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::{HostFaults, keys};
 use berth_sdk::SetOptions;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::agent::AgentState;
 
 /// How often a fault is checked again, and a failed report repeated.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// After this time the scheduler may ask for an image again.
-const IMAGE_FAULT_TTL: Duration = Duration::from_secs(20);
 
 pub(crate) async fn report_faults(agent: Arc<AgentState>) {
     let key = keys::of("faults", &agent.identity.id);
@@ -21,6 +20,8 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>) {
         agent.fetching.failures.subscribe(),
         agent.engines.unreachable.subscribe(),
     );
+    // What was last written, which the view may not show yet. A repeated failure has another time, and is written again.
+    let mut written = (BTreeMap::new(), BTreeSet::new());
     loop {
         agent
             .store
@@ -31,21 +32,26 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>) {
         agent
             .fetching
             .failures
-            .send_modify(|failures| failures.retain(|_, (time, _)| time.elapsed() < IMAGE_FAULT_TTL));
+            .send_modify(|failures| failures.retain(|_, (expires, _)| *expires > Instant::now()));
+        let current = (
+            images.borrow_and_update().clone(),
+            unreachable.borrow_and_update().clone(),
+        );
         let faults = HostFaults {
-            images: images
-                .borrow_and_update()
+            images: current
+                .0
                 .iter()
                 .map(|(id, (_, error))| (id.clone(), error.clone()))
                 .collect(),
-            unreachable: unreachable.borrow_and_update().clone(),
+            unreachable: current.1.clone(),
         };
         let stored = agent.store.snapshot().faults.get(&agent.identity.id).cloned();
-        let is_stored = stored.as_deref().unwrap_or(&HostFaults::default()) == &faults;
+        let is_stored = current == written && stored.as_deref().unwrap_or(&HostFaults::default()) == &faults;
         if !is_stored {
             let value = serde_json::to_string(&faults).unwrap_or_default();
-            if let Err(error) = agent.store.writer.set(&key, &value, &SetOptions::default()).await {
-                tracing::debug!(error = error.chain(), "cannot report the faults of this host");
+            match agent.store.writer.set(&key, &value, &SetOptions::default()).await {
+                Ok(_) => written = current,
+                Err(error) => tracing::debug!(error = error.chain(), "cannot report the faults of this host"),
             }
         }
         let recheck = async {

@@ -111,7 +111,8 @@ fn is_due(container: &Container, ran: bool, actions: &Actions) -> bool {
             gate.resumes(&container.id, ran && run.exit_code != 0, policy != Policy::Never)
         })
     };
-    run.started_at != 0 && (policy.starts_with_engine(run.held, ran, run.exit_code) || resumes())
+    let starts = |ran| policy.starts_with_engine(run.held, ran, run.exit_code);
+    run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
 
 /// What the keeper has and no record tells of.

@@ -9,8 +9,8 @@
 //!
 //! The containers of a group take each of these steps together.
 
-use super::{Agent, Local, Step};
-use crate::documents::{Failure, Handover, Report};
+use super::{Agent, Instance, Local, Step};
+use crate::documents::{Failure, Handover, Report, RunState};
 use crate::keys;
 use crate::state::{Container, State};
 use crate::writes::Writes;
@@ -46,7 +46,11 @@ impl Agent<'_> {
         if container.is_old_stopped() || !state.moving_with(container).all(is_created) {
             return None;
         }
-        Some(if instance.is_none() || local.has_completed(id, container) {
+        // A client may have started it again.
+        let is_stopped = |instance: &Instance| {
+            local.has_completed(id, container) && instance.run_state() != Some(RunState::Running)
+        };
+        Some(if instance.is_none_or(is_stopped) {
             Step::Release(self.progress(id, container, true).done())
         } else {
             Step::Stop

@@ -39,7 +39,7 @@ impl<'a> Round<'a, '_> {
                 .iter()
                 .map(|(host, error)| Check::Outside(format!("can run it ({error})"), vec![host.as_str()])),
         );
-        filters.push(Check::can_fetch(state, group));
+        filters.push(Check::can_fetch(state, group, since));
         let mut choice = self.choose_for(group, filters);
         let Some(host) = choice.host else {
             self.drop_orders(group);
@@ -174,8 +174,12 @@ impl<'a> Round<'a, '_> {
         let is_incomplete = state
             .moving_with(container)
             .any(|(_, other)| other.host() != Some(target));
-        let has_paused = !state.is_ready(target);
-        ((is_incomplete || has_paused) && !container.is_old_stopped())
+        // Once a member has stopped, the group waits for the host: the others may be about to stop.
+        let has_paused = !state.is_ready(target)
+            && state
+                .moving_with(container)
+                .all(|(_, other)| !other.is_old_stopped());
+        (is_incomplete && !container.is_old_stopped() || has_paused)
             .then(|| "the cluster has changed".to_owned())
     }
 

@@ -177,7 +177,7 @@ impl<'a> Round<'a, '_> {
             Check::Outside("has not failed with it".to_owned(), failed.collect()),
             Check::Ports(chosen.map(String::as_str).collect()),
             Check::Images,
-            Check::can_fetch(self.state, group),
+            Check::can_fetch(self.state, group, 0),
             Check::Among("stand-by".to_owned(), standby.collect()),
         ];
         demand.choose(self.ledger())
@@ -260,7 +260,7 @@ impl<'a> Round<'a, '_> {
             ""
         } else if known != home
             && state.is_ready(known)
-            && !Check::can_fetch(state, group).excludes(known)
+            && !Check::can_fetch(state, group, 0).excludes(known)
             && state.availability(known) == Availability::Active
         {
             known
@@ -277,7 +277,7 @@ impl<'a> Round<'a, '_> {
         demand
             .filters
             .push(Check::Outside(String::new(), vec![group.home()]));
-        demand.filters.push(Check::can_fetch(self.state, group));
+        demand.filters.push(Check::can_fetch(self.state, group, 0));
         demand.is_standby = true;
         let Some(host) = demand.choose(self.ledger()).host else {
             self.timers.found_no_standby(placement);

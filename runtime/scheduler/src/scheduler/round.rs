@@ -46,7 +46,7 @@ impl<'a, 't> Round<'a, 't> {
         let resuming = state
             .containers
             .values()
-            .filter(|one| one.state() == ContainerState::Resuming);
+            .filter(|one| one.state() == ContainerState::Resuming && one.failed().is_none());
         Self {
             state,
             ledger: OnceCell::new(),

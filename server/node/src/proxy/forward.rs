@@ -43,7 +43,7 @@ const HOP_BY_HOP: [&str; 9] = [
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The body of an answer.
-type Body = BoxBody<Bytes, hyper::Error>;
+type Body = BoxBody<Bytes, std::io::Error>;
 
 /// What all connections share.
 #[derive(Debug)]
@@ -143,7 +143,15 @@ impl Gateway {
                     let (mut head, body) = answer.into_parts();
                     pass_on(&mut head.headers);
                     let abandoned = Box::pin(self.members.until_abandoned(url));
-                    return Response::from_parts(head, UntilAbandoned { body, abandoned }.boxed());
+                    return Response::from_parts(
+                        head,
+                        UntilAbandoned {
+                            body,
+                            abandoned,
+                            has_begun: false,
+                        }
+                        .boxed(),
+                    );
                 }
                 Err(lost) => {
                     let error = &lost as &dyn std::error::Error;

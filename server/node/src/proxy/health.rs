@@ -2,6 +2,7 @@
 //! a watch there would wait forever.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -68,22 +69,30 @@ async fn probe(members: &Members, url: &str) -> Option<()> {
 }
 
 /// The body of a member's response, which ends when that member is abandoned. Clients repeat a watch that ends without an event.
+/// A body that has begun ends with an error, so that no client takes it for complete.
 pub(super) struct UntilAbandoned<B> {
     pub(super) body: B,
+    pub(super) has_begun: bool,
     pub(super) abandoned: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for UntilAbandoned<B> {
+impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Body for UntilAbandoned<B> {
     type Data = Bytes;
-    type Error = B::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Pending => self.abandoned.as_mut().poll(context).map(|()| None),
-            ready @ Poll::Ready(_) => ready,
+            Poll::Pending => self.abandoned.as_mut().poll(context).map(|()| {
+                self.has_begun
+                    .then(|| Err(io::ErrorKind::ConnectionAborted.into()))
+            }),
+            Poll::Ready(frame) => {
+                self.has_begun = true;
+                Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
+            }
         }
     }
 

@@ -1,0 +1,64 @@
+//! Containers such as traefik mount the engine's socket. A bind mount keeps the socket of the process that has ended, so a new
+//! process mounts its own in that place.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use berth_sdk::{EngineClient, ListOptions};
+use berth_wire::docker::MountPoint;
+use nix::sched::{CloneFlags, setns, unshare};
+use rustix::fs::CWD;
+use rustix::mount::{
+    MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_remount, move_mount, open_tree, unmount,
+};
+
+/// Gives running containers the present engine socket and cluster socket.
+pub(crate) async fn renew(socket: PathBuf) {
+    let sockets = [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)]
+        .map(|path| path.canonicalize().ok());
+    let is_socket = |mount: &&MountPoint| {
+        let source = Path::new(&mount.source).canonicalize();
+        mount.kind == "bind" && source.is_ok_and(|source| sockets.contains(&Some(source)))
+    };
+    let engine = EngineClient::unix(&socket);
+    for container in engine.list(&ListOptions::default()).await.unwrap_or_default() {
+        for mount in container.mounts.iter().filter(is_socket) {
+            let Ok(inspected) = engine.inspect(&container.id).await else {
+                continue;
+            };
+            let (id, mount) = (container.id.clone(), mount.clone());
+            // The thread ends in the container's mount namespace.
+            std::thread::spawn(move || {
+                if let Err(error) = replace(inspected.state.pid, &mount) {
+                    tracing::warn!(container = id, %error, "the container has a stale socket at {}: restart it", mount.destination);
+                }
+            });
+        }
+    }
+}
+
+fn replace(pid: i64, mount: &MountPoint) -> io::Result<()> {
+    let (source, target) = (mount.source.as_str(), mount.destination.as_str());
+    let present = fs::metadata(source)?;
+    let tree = open_tree(
+        CWD,
+        source,
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
+    )?;
+    let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    unshare(CloneFlags::CLONE_FS)?;
+    setns(namespace, CloneFlags::CLONE_NEWNS)?;
+    // Paths are resolved in the container from here on. Only a socket that was deleted on the host is replaced.
+    let mounted = fs::symlink_metadata(target)?;
+    if !mounted.file_type().is_socket() || mounted.nlink() > 0 || mounted.dev() != present.dev() {
+        return Ok(());
+    }
+    unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+    move_mount(tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+    if !mount.rw {
+        mount_remount(target, MountFlags::BIND | MountFlags::RDONLY, "")?;
+    }
+    Ok(())
+}
