@@ -12,12 +12,12 @@ use crate::world::{Wake, World};
 const LEASE: u64 = 30;
 /// Milliseconds between two renewals.
 const RENEWAL: u64 = 10_000;
-/// Milliseconds for which it waits after a refusal.
+/// Milliseconds for which it waits after a rejected write.
 const RETRY_INTERVAL: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
-    /// Its requests without an answer, but for renewals.
+    /// Its pending requests, other than renewals.
     open: usize,
     pub(crate) paused_until: u64,
 }

@@ -13,7 +13,7 @@ use crate::process::plainly;
 use crate::world::{Event, GIB, World, number_of};
 
 /// Milliseconds after which a client takes its request back.
-const PATIENCE: u64 = 5_000;
+const CLIENT_TIMEOUT: u64 = 5_000;
 
 /// What a client has asked for, and what it may expect by now.
 #[derive(Debug, Default)]
@@ -196,7 +196,7 @@ impl World {
                 self.record("starts", id);
                 self.reconsider_after(host, 1);
             }
-        } else if waited > PATIENCE {
+        } else if waited > CLIENT_TIMEOUT {
             self.record("withdrawals", id);
             self.expectation(id).may_be_gone = true;
             self.write(asked, Purpose::Other, withdraw(id));
@@ -206,7 +206,7 @@ impl World {
     }
 
     pub(crate) fn expectation(&mut self, id: &str) -> &mut Expectation {
-        self.expectations.get_mut(id).expect("a wish")
+        self.expectations.get_mut(id).expect("a known container")
     }
 
     /// `docker stop` or `docker rm -f`.

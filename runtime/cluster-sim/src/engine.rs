@@ -34,7 +34,7 @@ impl World {
         let mut steps = agent.reconcile(&state, &machine.local);
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
-            // An eviction is confirmed when the announcer has taken the copy out, and not before.
+            // An eviction is confirmed when the announcer has taken the instance out, and not before.
             let is_confirmation = matches!(step, Step::Write(_)) && state.eviction(agent.host, id).is_some();
             let is_early = (is_confirmation || matches!(step, Step::Release(_)))
                 && registered.is_some_and(|ids| ids.contains(id));
@@ -232,7 +232,7 @@ impl World {
         }
     }
 
-    /// What can be nowhere else starts without a word from the cluster.
+    /// A container that is bound to its host starts without the cluster's confirmation.
     pub(crate) fn start_bound(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         if machine.waiting.is_empty() {

@@ -41,13 +41,13 @@ impl World {
             require(!expectation.must_run, 8, || format!("{id} ran, and is gone"))?;
             let is_explained =
                 !expectation.is_accepted || expectation.may_be_gone || state.rejections.contains_key(id);
-            return require(is_explained, 6, || format!("{id} is gone without a refusal"));
+            return require(is_explained, 6, || format!("{id} is gone without a rejection"));
         };
         let group = group_of(state, id);
         let mut hosts = group.iter().filter_map(|(_, one)| one.host());
         let reports = group.iter().filter_map(|(_, one)| one.report.as_ref());
         // A backup may hold the lease of a host that said that it would be back, which lasts a minute. A hand-over from that
-        // host waits too, since its copy may still run.
+        // host waits too, since its instance may still run.
         if hosts
             .clone()
             .chain(reports.map(|report| report.placement.host.as_str()))
@@ -114,7 +114,7 @@ impl World {
         )
     }
 
-    /// A host that is there has the copies that the store has placed on it, and no other.
+    /// A host that is there has the instances that the store has placed on it, and no other.
     fn check_host(&self, host: usize) -> Checked {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
         let name = machine.document.id.as_str();

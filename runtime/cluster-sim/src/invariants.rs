@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    /// Two hosts may have a copy, and hosts claim theirs back whatever else they have been given meanwhile.
+    /// Two hosts may have an instance, and hosts claim theirs back whatever else they have been given meanwhile.
     pub(crate) fn is_restored(&self) -> bool {
         self.keyspace.epoch > 0
     }
@@ -140,7 +140,7 @@ impl World {
             .get(id)
             .is_some_and(|instance| instance.staged.is_some() && machine.local.failures.contains_key(id));
         let is_evicted = is_staged || state.eviction(&machine.document.id, id).is_some();
-        // After a restored backup a copy also gives way to a later one that has run.
+        // After a restored backup an instance also gives way to a later one that has run.
         let later = state
             .containers
             .get(id)

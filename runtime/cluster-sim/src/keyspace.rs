@@ -8,7 +8,7 @@ use berth_store::{Command, Condition, HISTORY_EVENTS, Key, Kind, NodeView, Put, 
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
-/// Where announcers register: `/services/ID/HOST` holds the generation of the copy.
+/// Where announcers register: `/services/ID/HOST` holds the generation of the instance.
 pub(crate) const SERVICES: &str = "/services/";
 
 #[derive(Debug, Clone, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Keyspace {
     pub(crate) position: usize,
     /// How many backups were restored.
     pub(crate) epoch: u64,
-    /// The generations of the registered copies, by container and host.
+    /// The generations of the registered instances, by container and host.
     pub(crate) registered: BTreeMap<String, BTreeMap<String, u64>>,
     /// The containers that each host has registered.
     pub(crate) registered_by: BTreeMap<String, BTreeSet<String>>,
@@ -156,7 +156,7 @@ impl Keyspace {
         state
     }
 
-    /// Goes back to a backup, indexes and all. Only the count of versions goes on, as it does in a host that lists again.
+    /// Restores a backup with its indexes. Only the version counter keeps growing, as it does on a host that lists again.
     pub(crate) fn restore(&mut self, backup: Self) {
         let mut state = State::clone(&backup.head);
         state.version = self.head.version + 1;

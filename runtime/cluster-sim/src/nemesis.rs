@@ -77,7 +77,7 @@ impl World {
         match self.rng.u32(..100) {
             _ if self.conditions.is_only_quorum => self.lose_quorum(70_000),
             0..6 => self.lose_quorum(8_000),
-            6..9 => self.cut_most(),
+            6..9 => self.cut_majority(),
             9..20 => self.remove_gone_host(),
             20..55 if self.conditions.has_backups => self.back_up_or_restore(),
             _ => {
@@ -194,7 +194,7 @@ impl World {
         }
     }
 
-    fn cut_most(&mut self) {
+    fn cut_majority(&mut self) {
         let end = self.now + self.span(5_000..20_000);
         for host in 0..self.hosts.len() {
             if self.percent(70) {

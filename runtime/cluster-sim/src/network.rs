@@ -1,4 +1,4 @@
-//! Requests on their way to the store, and answers on their way back: late, lost or doubled.
+//! Requests to the store and their responses: late, lost or duplicated.
 
 use std::rc::Rc;
 
@@ -25,7 +25,7 @@ pub(crate) enum Purpose {
     AnnouncerRenewal,
     AnnouncerLease,
     Announcer,
-    /// Somebody who does not look at the answer.
+    /// A writer that ignores the response.
     Other,
 }
 
@@ -117,7 +117,7 @@ impl World {
         let mut delay = self.rng.u64(1..8);
         if !is_reported || self.now < self.hosts[message.host].cut_until || self.fails(self.conditions.flaky)
         {
-            self.count("answers lost");
+            self.count("responses lost");
             (response, delay) = (Response::Unknown, TIMEOUT);
         } else if self.fails(self.conditions.flaky) {
             delay += self.span(1..TIMEOUT);

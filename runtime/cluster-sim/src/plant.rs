@@ -5,7 +5,7 @@ use berth_wire::transaction::Transaction;
 
 use crate::network::Purpose;
 
-/// Which conditions the store is not told of, or what else is wrong.
+/// The conditions that are removed from transactions, or another planted fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plant {
     /// The scheduler's, on the key `scheduler`.

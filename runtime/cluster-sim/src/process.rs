@@ -33,11 +33,11 @@ pub(crate) struct Process {
     polls: BTreeSet<u64>,
     scheduler: Scheduler,
     pub(crate) lease_clock: LeaseClock,
-    /// Transactions of the scheduler without an answer.
+    /// The scheduler's pending transactions.
     open: usize,
     /// The index that the state must have before the next round.
     awaited: u64,
-    /// After a refusal: the version of the state then, and when the pause ends.
+    /// After a rejected write: the version of the state then, and when the pause ends.
     pause: Option<(u64, u64)>,
     /// The step that is under way for each container.
     pub(crate) tasks: BTreeMap<String, Task>,
@@ -226,7 +226,7 @@ impl World {
         Write::set(keys::of("status", &machine.document.id), text)
     }
 
-    /// Tells of the host's images unless the state has them: a late write or a backup may have put an older status there.
+    /// Reports the host's images unless the state has them: a late write or a backup may have put an older status there.
     fn publish(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");

@@ -8,7 +8,7 @@ use crate::world::{Event, World};
 
 /// Milliseconds after the last fault by which all has to be as asked.
 const HEALING: u64 = 20_000;
-/// Milliseconds after that in which nobody may write. They are longer than the pause before a failed host tries again.
+/// Milliseconds after that in which no write is allowed. They are longer than the pause before a failed host tries again.
 const QUIET: u64 = 7_000;
 
 /// What to play.

@@ -122,7 +122,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         let is_new = match observer.refresh(&agent).await {
             Ok(is_new) => is_new,
             Err(error) => {
-                tracing::debug!(reason = %error, "the engine does not answer yet");
+                tracing::debug!(reason = %error, "the engine does not respond yet");
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }

@@ -120,7 +120,7 @@ pub struct Cluster {
     settings: ClusterSettings,
     folder: Folder,
     half: Arc<dyn StoreHalf>,
-    /// A client of the store at this host's own address, whoever serves it.
+    /// A client of the store at this host's own address, served by a member or a gateway.
     store: EtcdClient,
     /// One change at a time.
     changing: tokio::sync::Mutex<()>,
@@ -158,7 +158,7 @@ impl Cluster {
         *self.running() = None;
     }
 
-    /// The engine is about to end: what happens to its containers now is no news for the others. If they run on, the lease is
+    /// The engine is about to end, and changes of its containers are no longer reported. If they keep running, the lease is
     /// stretched, so that nothing moves during an upgrade.
     pub async fn engine_ends(&self, keeps_containers: bool) {
         let Some(joined) = self.joined() else { return };
@@ -177,7 +177,7 @@ impl Cluster {
         joined.map(|joined| joined.advertised())
     }
 
-    /// The engine wants to start a container after its own start. None lets it; else the answer comes when the cluster has said
+    /// The engine wants to start a container after its own start. None lets it; otherwise the future resolves when the cluster has said
     /// whether the container is still this host's.
     pub fn hold(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         self.joined()?.agent.hold(id)
@@ -209,7 +209,7 @@ impl Cluster {
         self.deadlines.subscribe()
     }
 
-    /// Goes on as the host that this one was, or as its [duplicate](is_duplicate). Its store has its role already.
+    /// Resumes as the host that this one was, or as its [duplicate](is_duplicate). Its store has its role already.
     ///
     /// # Errors
     /// When a port is taken or a file is missing.

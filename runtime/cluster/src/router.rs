@@ -1,8 +1,8 @@
 //! The cluster's own socket: Docker's API for the containers of all hosts.
 //!
 //! ```text
-//!   head of a request ──► whose is it? ──┬─► one host's: the connection goes on to its engine, byte by byte
-//!                                        └─► everybody's: all hosts are asked at once, and their answers become one
+//!   head of a request ──► route ─────────┬─► one host: the connection is forwarded to its engine, byte by byte
+//!                                        └─► all hosts: they are asked at once, and their responses are merged
 //! ```
 //!
 //! Each request gets a connection of its own to the engine. The client's connection is kept for its next request, unless the request
@@ -55,10 +55,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after an accept that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What hosts have answered, this one first.
+/// The responses of hosts, this one first.
 type Responses = Vec<(Arc<HostDocument>, Result<BufferedResponse, ClusterError>)>;
 
-/// The door of a host.
+/// Serves the cluster socket of a host.
 #[derive(Debug)]
 pub(crate) struct Router {
     identity: Arc<Identity>,
@@ -75,14 +75,14 @@ pub(crate) struct Router {
 enum Route {
     /// That of a host, with this target.
     Forward(String, String),
-    /// It is answered here.
+    /// The router responds itself.
     Respond(StatusCode, serde_json::Value),
 }
 
 impl Route {
     fn json(document: &impl Serialize) -> Result<Route, ClusterError> {
         let document = serde_json::to_value(document);
-        let document = document.map_err(|error| ClusterError::internal("writing an answer", &error))?;
+        let document = document.map_err(|error| ClusterError::internal("writing a response", &error))?;
         Ok(Route::Respond(StatusCode::OK, document))
     }
 }
@@ -100,7 +100,7 @@ impl Router {
     }
 
     pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
-        // They end with the door.
+        // They end with the router.
         let mut clients = JoinSet::new();
         loop {
             while clients.try_join_next().is_some() {}

@@ -14,7 +14,7 @@ use crate::state::commit::CommitOutcome;
 
 /// Transactions on their way at a time; together they share the store's flushes.
 const AT_ONCE: usize = 64;
-/// Longest pause after a refusal: the change that caused it is on its way.
+/// Longest pause after a rejected write: the change that caused it is on its way.
 const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Decides until the host leaves.
@@ -59,7 +59,7 @@ async fn write_all(store: &Arc<ClusterStore>, transactions: Vec<Transaction>) ->
             );
         }
         if outcomes.last() == Some(&CommitOutcome::Unknown) {
-            // The store is away; the next term decides anew.
+            // The store is unavailable; the next term decides again.
             break;
         }
         let store = Arc::clone(store);

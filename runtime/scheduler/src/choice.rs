@@ -1,4 +1,4 @@
-//! Which host gets some containers: hard conditions take hosts out and say why, wishes narrow the rest, the strategy picks one.
+//! Which host gets some containers: filters exclude hosts and say why, preferences narrow the rest, the strategy picks one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -43,7 +43,7 @@ pub(crate) struct Demand<'a> {
     replaced: Vec<&'a Container>,
     /// Conditions that come before those of the requests.
     pub(crate) filters: Vec<Check<'a>>,
-    /// Wishes that come after the soft rules of the requests, the strongest first.
+    /// Preferences that come after the soft rules of the requests, the strongest first.
     pub(crate) preferences: Vec<Check<'a>>,
     /// The host only keeps their images ready.
     pub(crate) is_standby: bool,
@@ -330,7 +330,7 @@ impl<'a> Check<'a> {
         matches!(self, Self::Outside(_, hosts) if hosts.contains(&host))
     }
 
-    /// Hosts tell of removals, images and their own containers a moment late.
+    /// Hosts report removals, images and their own containers a moment late.
     fn may_change(&self) -> bool {
         matches!(
             self,

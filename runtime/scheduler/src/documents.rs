@@ -98,7 +98,7 @@ pub struct Pin {
     pub description: String,
     /// The hosts that had it; none for a volume that is only a name yet.
     pub hosts: Vec<String>,
-    /// Nothing uses it yet, so that another host can make it anew.
+    /// Nothing uses it yet, so another host can recreate it.
     pub is_soft: bool,
 }
 
@@ -136,7 +136,7 @@ pub struct Plan {
     pub starts: bool,
     /// The ports that its last host chose for it are free on the new one.
     pub keeps_ports: bool,
-    /// The copy that the report tells of was evicted: the container cannot go back to it.
+    /// The reported instance was evicted: the container cannot go back to it.
     pub is_final: bool,
     /// The host that keeps its image ready; empty for none.
     pub standby: String,
@@ -151,10 +151,10 @@ pub struct Plan {
     pub handover: Vec<String>,
 }
 
-/// Which host has the copy of a container. Each other copy has an eviction.
+/// Which host has the instance of a container. Each other instance has an eviction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// The place that the copy was made for.
+    /// The place that the instance was made for.
     #[serde(rename = "place")]
     pub placement: Placement,
     /// The engine has it; until then the host has only taken the task.
@@ -185,7 +185,7 @@ pub struct ContainerStatus {
     pub chosen_ports: BTreeSet<String>,
     /// What the engine said when it made the container.
     pub warnings: Vec<String>,
-    /// What clients have changed since the request, for the agent that makes the next copy.
+    /// What clients have changed since the request, for the agent that makes the next instance.
     pub changes: Value,
     /// Whether it is ready for requests.
     pub health: Health,
@@ -265,12 +265,12 @@ pub struct Failure {
     pub is_soft: bool,
 }
 
-/// A host has to remove its copy of a container.
+/// A host has to remove its instance of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eviction {
-    /// A copy of a later generation stays.
+    /// An instance of a later generation stays.
     pub generation: u64,
-    /// The store had not heard that the container was made. A copy that a client has started stays then, and is claimed back:
+    /// The store had not heard that the container was made. An instance that a client has started stays then, and is claimed back:
     /// the store has gone back to a backup.
     #[serde(default)]
     pub is_unmade: bool,

@@ -1,4 +1,4 @@
-//! The state in words, for `berth why`, `berth drain` and `berth rebalance`.
+//! The explanations of `berth why`, `berth drain` and `berth rebalance`.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
     rows.collect()
 }
 
-/// The last refusal of a request for this name.
+/// The last rejection of a request for this name.
 #[must_use]
 pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
     let rejections = state

@@ -9,11 +9,11 @@
 //! | `scheduler` | which host schedules; its index is the term | that host |
 //! | `containers/ID/request`, `order` | what a client asked for; where `rebalance` wants it | the host that was asked |
 //! | `containers/ID/place`, `plan` | its host; why, and what it waits for | the scheduler |
-//! | `containers/ID/report`, `failure` | which host has the copy, and how that is; why it could not be made | the agent of its place |
+//! | `containers/ID/report`, `failure` | which host has the instance, and how that is; why it could not be made | the agent of its place |
 //! | `containers/ID/handover` | the progress of a planned move | the agents of both hosts |
 //! | `containers/ID/uploads` | files that Compose copied in before the first start | the host that was asked |
 //! | `faults/HOST` | images that it cannot fetch, and hosts that it cannot reach | that host |
-//! | `evictions/HOST.ID` | a copy that has to go | the scheduler, or the agent that replaces the copy |
+//! | `evictions/HOST.ID` | an instance that has to go | the scheduler, or the agent that replaces the instance |
 //! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
 //! | `machines/NAME` | how `berth machine` has set a host up | the host that was asked |
 //! | `authority/certificate` | that of the cluster's authority | a host with a member |
@@ -21,7 +21,7 @@
 
 use berth_wire::cluster::DIRECTORY;
 
-/// The key of a document about a host, a name or a refusal.
+/// The key of a document about a host, a name or a rejection.
 #[must_use]
 pub fn of(kind: &str, id: &str) -> String {
     format!("{DIRECTORY}/{kind}/{id}")
@@ -51,7 +51,7 @@ pub fn container(id: &str, document: &str) -> String {
     format!("{DIRECTORY}/containers/{id}/{document}")
 }
 
-/// The key that tells a host to remove its copy of a container.
+/// The key that tells a host to remove its instance of a container.
 #[must_use]
 pub fn eviction(host: &str, id: &str) -> String {
     format!("{DIRECTORY}/evictions/{host}.{id}")

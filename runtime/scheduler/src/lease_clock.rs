@@ -1,6 +1,6 @@
 //! Until when a host may run the containers that must never run twice.
 //!
-//! Another host starts such a container only when this host has removed its copy, or has lost its lease. So a copy may run while the
+//! Another host starts such a container only when this host has removed its instance, or has lost its lease. So an instance may run while the
 //! lease is certain to last, if the state has had the container here since the lease was last in doubt.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::state::State;
 /// The label that asks for it, with the value `true`.
 pub const SINGLE_LABEL: &str = "berth.single";
 
-/// How long before the earliest end of the lease a copy is killed: clocks differ in their speed, and a kill takes time.
+/// How long before the earliest end of the lease an instance is killed: clocks differ in their speed, and a kill takes time.
 const MARGIN: Duration = Duration::from_secs(1);
 
 impl Request {
@@ -77,7 +77,7 @@ impl LeaseClock {
         self.until = Duration::ZERO;
     }
 
-    /// When a copy has to have been killed, as far as is known now; zero for one that may not start. An earlier answer stays true.
+    /// When an instance has to have been killed, as far as is known now; zero if it may not start. An earlier result stays valid.
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.see(state);
         let instance = (id.to_owned(), generation);
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(
             renew(&state, 110, 112, 5),
             (false, 111),
-            "a late answer proves nothing"
+            "a late response proves nothing"
         );
         assert_eq!(
             renew(&state, 113, 113, 9),

@@ -45,7 +45,7 @@ pub(crate) fn taken(container: &Container) -> Option<(&Reserved, impl Iterator<I
     Some((&requirements.reserved, ports.map(String::as_str)))
 }
 
-/// The hosts on which a container counts: that of its place, and that of a copy which may still run.
+/// The hosts on which a container counts: that of its place, and that of an instance which may still run.
 pub(crate) fn hosts_of(container: &Container) -> impl Iterator<Item = &str> {
     let instance = container
         .report

@@ -1,9 +1,9 @@
 //! Which host runs which container. Pure: the state of the store and the time come in, transactions go out.
 //!
 //! ```text
-//!   client ──► request ──► scheduler ──► place ──► agent takes it ──► makes it ──► report ──► the client's answer
+//!   client ──► request ──► scheduler ──► place ──► agent takes it ──► creates it ──► report ──► response
 //!                              ▲                         │
-//!                              │                         └──► eviction of the copy that another host still has
+//!                              │                         └──► eviction of the instance that another host still has
 //!                     a host is lost or drained
 //! ```
 //!

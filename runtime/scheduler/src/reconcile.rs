@@ -113,7 +113,7 @@ pub struct Agent<'a> {
     pub lease: &'a str,
 }
 
-/// The cluster has given the container to another host, or removed it: this copy is not registered and not shown.
+/// The cluster has given the container to another host, or removed it: this instance is not registered and not shown.
 #[must_use]
 pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
     let placement = state
@@ -127,7 +127,7 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
             .is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
 }
 
-/// Whether a copy may start after a reboot: the state is as new as this process's lease, and has the container here.
+/// Whether an instance may start after a reboot: the state is as new as this process's lease, and has the container here.
 #[must_use]
 pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
     let is_allowed = |container: &Container| {
@@ -247,13 +247,13 @@ impl Agent<'_> {
         })
     }
 
-    /// A copy without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
+    /// An instance without a report and without an eviction: a client has removed it, or the store has gone back to a backup.
     fn unknown_instance(&self, state: &State, id: &str, container: &Container, instance: &Instance) -> Step {
         let Some(observed) = &instance.observed else {
             return Step::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.placement);
-        // A later copy wins if it can stand in. One that was made for a restored request has no client to start it.
+        // A later instance wins if it can stand in. One that was made for a restored request has no client to start it.
         let is_later =
             other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
@@ -388,7 +388,7 @@ impl Agent<'_> {
         Some(Step::Write(writes.done()))
     }
 
-    /// Becomes the host with the copy. From then on the container does not go back to the host before.
+    /// Becomes the host with the instance. From then on the container does not go back to the host before.
     fn take(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
         let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.writes();
@@ -418,7 +418,7 @@ impl Agent<'_> {
         )
     }
 
-    /// Whether an evicted copy still has the name or a port of a container: the cluster has given those away already.
+    /// Whether an evicted instance still has the name or a port of a container: the cluster has given those away already.
     fn is_in_the_way(&self, state: &State, local: &Local, container: &Container) -> bool {
         let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
         let mut instances = evicted.filter_map(|(_, id)| local.instances.get(id)?.observed.as_ref());

@@ -1,13 +1,13 @@
 //! The scheduler. Every host has one; that of the host which the key `scheduler` names decides, and the others wait.
 //!
 //! ```text
-//!   waits ──(the key is free, its host is lost, or a client of this host gets no answer)──► writes the key
+//!   waits ──(the key is free, its host is lost, or a request of this host is not placed)───► writes the key
 //!     ▲                                                                                          │
 //!     └──(another host has written it)── decides, on condition of the key's index ◄──(sees it)───┘
 //! ```
 //!
 //! A scheduler that sees its own key has seen every write of all earlier ones, and later writes of theirs are refused. So when an
-//! answer stays out it writes the key anew: the doubtful write is then in the state, or void.
+//! outcome is unknown it writes the key again: the doubtful write is then in the state, or void.
 
 mod handover;
 mod moves;
@@ -29,7 +29,7 @@ use timers::{Timer, Timers};
 const TURN: u64 = 500;
 /// Hosts behind this one in that order wait no longer than it does.
 const LAST_TURN: u64 = 10;
-/// Milliseconds after which a request without an answer shows that the scheduler is gone, though its lease is not.
+/// Milliseconds after which an unscheduled request shows that the scheduler is gone, though its lease is not.
 const SCHEDULER_TIMEOUT: u64 = 2_500;
 
 /// The scheduler of one process.
@@ -38,7 +38,7 @@ pub struct Scheduler {
     role: Role,
     /// The term of the last decisions.
     term: Option<u64>,
-    /// A term in which the answer to a write stayed out.
+    /// A term in which the outcome of a write is unknown.
     doubted: Option<u64>,
     timers: Timers,
     /// The version of the state for which there was nothing to do.
@@ -91,7 +91,7 @@ impl Scheduler {
         transactions
     }
 
-    /// Nobody knows what has become of one of the last transactions.
+    /// The outcome of one of the last transactions is unknown.
     pub fn doubt(&mut self) {
         self.doubted = self.term.or(self.doubted);
         self.idle = None;

@@ -1,7 +1,7 @@
 //! Everything below the cluster's directory, as one host has followed it so far. A copy is cheap.
 //!
 //! The keys of one transaction arrive one after the other, so that a state may show the first half of one. Transactions order their
-//! writes for that: an eviction before the report that replaces a copy, a plan before its place.
+//! writes for that: an eviction before the report that replaces an instance, a plan before its place.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub struct Container {
     pub placement: Option<Stored<Placement>>,
     /// What else the scheduler says.
     pub plan: Option<Stored<Plan>>,
-    /// Its copy.
+    /// Its instance.
     pub report: Option<Stored<Report>>,
     /// The last failure of a host.
     pub failure: Option<Stored<Failure>>,
@@ -218,7 +218,7 @@ pub struct State {
     pub strategy: Strategy,
     /// The process that schedules.
     pub scheduler: Option<Stored<Role>>,
-    /// The containers that clients of the cluster's socket have asked for.
+    /// The containers that clients of the cluster socket have asked for.
     pub containers: OrdMap<String, Container>,
     /// By host and container.
     pub evictions: OrdMap<(String, String), Stored<Eviction>>,
@@ -344,7 +344,7 @@ impl State {
         self.hosts.get(host).map_or(host, |host| &host.name)
     }
 
-    /// Whether a host has told of an image.
+    /// Whether a host has reported an image.
     #[must_use]
     pub fn has_image(&self, host: &str, image: &str) -> bool {
         self.status
@@ -368,7 +368,7 @@ impl State {
         ids.filter_map(|id| Some((id.as_str(), self.containers.get(id)?)))
     }
 
-    /// The eviction of a host's copy of a container.
+    /// The eviction of a host's instance of a container.
     #[must_use]
     pub fn eviction(&self, host: &str, id: &str) -> Option<&Stored<Eviction>> {
         if self.evictions.is_empty() {

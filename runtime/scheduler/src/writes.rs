@@ -64,7 +64,7 @@ impl Writes {
         self.if_still(keys::container(id, "place"), container.placement.as_ref())
     }
 
-    /// The same, and its copy is as it was seen.
+    /// The same, and its instance is as it was seen.
     pub(crate) fn if_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
         self.if_placed(id, container)
             .if_still(keys::container(id, "report"), container.report.as_ref())
@@ -90,12 +90,12 @@ impl Writes {
         self
     }
 
-    /// The copy that was made for this place has to go.
+    /// The instance that was made for this place has to go.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
         self.evict_as(id, placement, false)
     }
 
-    /// The same for the copy of a report, which may not have been made at all.
+    /// The same for the instance of a report, which may not have been made at all.
     pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
         self.evict_as(id, &report.placement, report.observed.is_none())
     }
@@ -141,7 +141,7 @@ impl Writes {
         self
     }
 
-    /// Removes a container from the cluster, and its copy from its host.
+    /// Removes a container from the cluster, and its instance from its host.
     pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
         self.if_unchanged(id, container);
         if let Some(report) = &container.report {
@@ -155,7 +155,7 @@ impl Writes {
     }
 }
 
-/// Asks the cluster for a container. The store refuses this if the id has a request or a refusal already.
+/// Asks the cluster for a container. The store rejects this if the id has a request or a rejection already.
 #[must_use]
 pub fn submit(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
@@ -175,7 +175,7 @@ pub fn withdraw(id: &str) -> Transaction {
         .done()
 }
 
-/// Removes a container whose host does not answer; that host removes its copy when it is back.
+/// Removes a container whose host does not respond; that host removes its instance when it is back.
 #[must_use]
 pub fn retire(id: &str, container: &Container) -> Transaction {
     Writes::default().retire(id, container).done()
@@ -210,7 +210,7 @@ pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
     writes.set(key, &uploads).done()
 }
 
-/// What has to hold when a host registers its copy of a container.
+/// What has to hold when a host registers its instance of a container.
 #[must_use]
 pub fn fence(id: &str, placement: &Placement) -> Condition {
     Condition {

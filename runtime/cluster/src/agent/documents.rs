@@ -10,12 +10,12 @@ const USUAL_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat
 /// Microseconds of the period that a quota without one refers to.
 const DEFAULT_PERIOD: i64 = 100_000;
 
-/// Whether this is the name of a network that somebody has made.
+/// Whether this is the name of a user-defined network.
 pub(crate) fn is_user_network(name: &str) -> bool {
     !USUAL_NETWORKS.contains(&name) && !name.starts_with("container:")
 }
 
-/// Names and ids of the networks of a container that somebody has made.
+/// Names and ids of a container's user-defined networks.
 pub(crate) fn networks_of(container: &ContainerInspect) -> impl Iterator<Item = (&str, &str)> {
     let networks = container.network_settings.networks.iter();
     let made = networks.filter(|(name, _)| is_user_network(name));

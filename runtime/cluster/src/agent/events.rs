@@ -28,7 +28,7 @@ pub(super) struct Changed {
     pub(super) containers: BTreeSet<String>,
 }
 
-/// The news, for the agent and for the task that writes the host's status.
+/// The engine's changes, for the agent and for the task that writes the host's status.
 #[derive(Debug, Default)]
 pub(crate) struct EngineEvents {
     changed: Mutex<Changed>,

@@ -72,7 +72,7 @@ pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Cont
     sleep(PREFETCH_RETRY_INTERVAL).await;
 }
 
-/// Hosts that should have it. Those that have told so come last: their word may be old, and that of the others is not in yet.
+/// Hosts that should have the image, in the order in which they are tried. Their reports may be stale or missing.
 fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<String> {
     let view = agent.store.view.borrow();
     let asked = container.request.as_ref().map(|request| &request.asked);

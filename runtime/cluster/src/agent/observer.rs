@@ -31,7 +31,7 @@ pub(super) struct Observer {
     /// The cluster's containers.
     placed: BTreeMap<String, Arc<ContainerInspect>>,
     neighbours: BTreeMap<String, Neighbour>,
-    /// Bodies that create networks anew, by their ids.
+    /// Bodies that recreate networks, by their ids.
     networks: BTreeMap<String, Value>,
     warnings: Warnings,
 }

@@ -1,5 +1,5 @@
 //! Which of the engine's containers are the cluster's: a file for each, written before the container is made. A label would do
-//! without files, but `docker commit` and tools that recreate containers copy labels to containers that nobody has placed.
+//! without files, but `docker commit` and tools that recreate containers copy labels to containers that were never placed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,7 +25,7 @@ pub(crate) struct Record {
     pub(crate) generation: u64,
     /// No other host can have it, so that it starts after a reboot without the cluster's word.
     pub(crate) is_bound: bool,
-    /// What a restored store is told again.
+    /// It is written to the store again after a restored backup.
     pub(crate) request: Arc<Request>,
     /// See [`berth_scheduler::Instance::staged`].
     #[serde(default)]

@@ -40,7 +40,7 @@ pub(super) async fn first_address(endpoints: &[String]) -> Option<SocketAddr> {
     None
 }
 
-/// Where to listen and what to tell others. What is told is proved by the call of another host and not looked up among the interfaces:
+/// The listen address and the advertised one. The latter is checked by a call from another host, not against the interfaces:
 /// behind an address translation none has it.
 pub(super) async fn resolve(
     listen: &str,
@@ -120,7 +120,7 @@ pub(super) fn is_own(address: &str) -> bool {
 /// The address on the way to another host. Without one that on the way to everywhere, or the first that leads to no container.
 pub(super) fn own_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, ClusterError> {
     if let Some(other) = other {
-        // Any other address would be a guess, and the other hosts would be told it.
+        // Any other address would be a guess, and would be advertised to the other hosts.
         return address_towards(other).map_err(|error| {
             ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip()))
         });
@@ -128,7 +128,7 @@ pub(super) fn own_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpA
     let is_inner = |name: &str| name.starts_with(bridge) || INNER.iter().any(|inner| name.starts_with(inner));
     let outer = interfaces().into_iter().filter(|(name, _)| !is_inner(name));
     let outer: Vec<IpAddr> = outer.map(|(_, address)| address).collect();
-    // Nothing is sent; the address belongs to nobody.
+    // Nothing is sent; the address is reserved for documentation.
     let routed = address_towards(SocketAddr::from(([203, 0, 113, 1], PORT))).ok();
     let found = routed
         .filter(|address| outer.contains(address))
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_told_to_others_need_not_be_an_address_of_this_host() {
+    async fn the_advertised_address_need_not_be_on_an_interface() {
         let told = |listen, advertise| async move {
             let resolve = resolve(listen, advertise, None, "berth0").await?;
             Ok::<_, ClusterError>((resolve.listen.port(), resolve.address, resolve.port))

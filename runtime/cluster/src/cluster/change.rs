@@ -36,7 +36,7 @@ const TOKEN_TIME: u64 = 86_400;
 const STORE_START: Duration = Duration::from_secs(10);
 /// Pause between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Names of keys in a refusal.
+/// How many keys an error message names.
 const NAMED: usize = 5;
 
 fn already_joined() -> ClusterError {
@@ -105,7 +105,7 @@ impl Cluster {
         seen.is_ok_and(|seen| seen.is_ok())
     }
 
-    /// Has the store know this host, as soon as it answers.
+    /// Writes this host's document as soon as the store responds.
     async fn announce_host(&self) -> Result<(), ClusterError> {
         let Some(joined) = self.joined() else {
             return Ok(());
@@ -139,10 +139,10 @@ impl Cluster {
         }
     }
 
-    /// A token for `berth join`. With `is_new` the present one lets nobody in any more.
+    /// A token for `berth join`. With `is_new` the present one is revoked.
     ///
     /// # Errors
-    /// Without a cluster, or when its store does not answer.
+    /// Without a cluster, or when its store does not respond.
     pub async fn token(&self, is_new: bool) -> Result<String, ClusterError> {
         let joined = self.joined().ok_or_else(not_joined)?;
         let (key, away) = (key("tokens", "join"), |error: berth_sdk::SdkError| {
@@ -153,7 +153,7 @@ impl Cluster {
             Err(error) if error.store_code().is_some() => None,
             Err(error) => return Err(away(error)),
         };
-        // Whoever has it may use it for a day from now.
+        // The token is valid for a day from now.
         let secret = known.map_or_else(random_id, Ok)?;
         let options = SetOptions {
             ttl: Some(TOKEN_TIME),
@@ -380,7 +380,7 @@ async fn check_members(transport: &PeerTransport, members: &[String]) -> Result<
     )))
 }
 
-/// Asks to be taken in. Meanwhile both ports of this host answer whoever tries whether it is reached.
+/// Asks to be admitted. Meanwhile both ports of this host serve the reachability check.
 async fn ask_in(
     token: &Token,
     applicant: &Applicant,
@@ -391,7 +391,7 @@ async fn ask_in(
     let everywhere = everywhere.map_err(|error| ClusterError::internal("listening", &error))?;
     let mut peers = TcpListener::bind((everywhere, applicant.peer_port)).await.ok();
     if let Some(Ok(towards)) = other.filter(|_| peers.is_none()).map(address_towards) {
-        // The store of this host listens on its loopback as a rule. If it does so everywhere, that is an answer, too.
+        // The store of this host usually listens on loopback. If it listens on all addresses, it passes the check itself.
         peers = TcpListener::bind((towards, applicant.peer_port)).await.ok();
     }
     let peer_challenge = async {

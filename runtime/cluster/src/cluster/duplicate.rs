@@ -1,4 +1,4 @@
-//! A machine made from the disk of a host has that host's identity. The machine that answers at the host's recorded address is the
+//! A machine made from the disk of a host has that host's identity. The machine that responds at the host's recorded address is the
 //! host. The other one is a duplicate: it runs no member, writes nothing to the store, and `berth leave` there notifies no host.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -54,7 +54,7 @@ pub async fn is_duplicate(data_dir: &Path, own: &OwnHost) -> bool {
         serde_json::from_str::<HostDocument>(&event.node.value?).ok()
     });
     let address = recorded.as_ref().map_or(&own.address, |host| &host.address);
-    let is_found = answers_as(&transport, (&own.id, ""), address, own.port).await;
+    let is_found = responds_as(&transport, (&own.id, ""), address, own.port).await;
     if is_found {
         remember(&folder, address);
     }
@@ -72,9 +72,9 @@ fn remember(folder: &Folder, original: &str) {
     tracing::error!(original, "{DUPLICATE}");
 }
 
-/// Whether another process answers at an address with the certificate of a host. `lease` tells this process from the others:
+/// Whether another process responds at an address with the certificate of a host. `lease` tells this process from the others:
 /// behind an address translation it may reach itself.
-async fn answers_as(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
+async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
     if is_own(address) {
         return false;
     }
@@ -120,7 +120,7 @@ pub(super) async fn private_relay(
 impl Joined {
     /// Whether another machine is this host at that address; then this one is a duplicate from now on.
     pub(super) async fn has_original_at(&self, address: &str) -> bool {
-        let is_found = answers_as(
+        let is_found = responds_as(
             &self.transport,
             (&self.identity.id, &self.identity.lease),
             address,

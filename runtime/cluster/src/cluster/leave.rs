@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WRITES: usize = 100;
 
 impl Cluster {
-    /// Removes another host, which will not come back, or has to join anew.
+    /// Removes another host, which will not come back, or has to join again.
     pub(crate) async fn forget(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
         let _changing = self.changing.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;

@@ -92,7 +92,7 @@ impl Cluster {
         let members = joined.store.client.members().await.map_err(failed)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
         if !is_known && vacancies(&joined.store.view.borrow(), members.len()) == 0 {
-            // Another host was faster, and has not told so yet.
+            // Another host was faster, and has not updated its document yet.
             return Ok(());
         }
         let mut others = Vec::new();
@@ -149,7 +149,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes the place of a member that has been silent for long. The store goes on without that one first: a new member counts
+    /// Replaces a member that has been silent for long. That one is removed first: a new member counts
     /// towards the majority before it has caught up. [`Self::settle_role`] does the rest.
     pub(super) async fn replace_lost_member(&self, joined: &Joined) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
@@ -170,7 +170,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Goes on as a gateway when the others have replaced the member of this host.
+    /// Becomes a gateway when the others have replaced the member of this host.
     pub(super) async fn step_down(&self, joined: &Joined) -> Result<(), ClusterError> {
         if !self.half.was_removed() {
             return Ok(());
@@ -179,7 +179,7 @@ impl Cluster {
         self.become_gateway(joined).await
     }
 
-    /// Goes on without the member of this host, which was removed from the store.
+    /// Stops the member of this host, which was removed from the store, and starts a relay.
     pub(super) async fn become_gateway(&self, joined: &Joined) -> Result<(), ClusterError> {
         joined.identity.change_own(|own| own.is_member = false)?;
         joined.identity.folder.remove_file(AUTHORITY_KEY)?;
@@ -233,7 +233,7 @@ impl Cluster {
         Err(last)
     }
 
-    /// Has the others go on without a member. If it is the only one with a vote, another one gets a vote first.
+    /// Removes a member from the store. If it is the only voter, another one gets a vote first.
     pub(super) async fn remove_member(&self, joined: &Joined, name: &str) -> Result<(), ClusterError> {
         self.odd_voters.store(false, Ordering::Relaxed);
         let begun = Instant::now();

@@ -94,7 +94,7 @@ impl Cluster {
         joined.identity.change_own(|own| own.peers = members).map(drop)
     }
 
-    /// An address that nobody has chosen is that of the interface, which may get another one. A member says so to the others when it
+    /// Unless an operator chose it, the address is that of the interface, which may change. A member sends it to the others when it
     /// starts, also without a majority.
     async fn follow_address(&self, joined: &Joined, state: &mut Address) -> Result<(), ClusterError> {
         let own = joined.identity.own();
@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     async fn take_role(&self, joined: &Arc<Joined>) -> Result<(), ClusterError> {
-        // Whoever joins or leaves sees to it.
+        // A join or leave is under way, and sets the role itself.
         let Ok(_changing) = self.changing.try_lock() else {
             return Ok(());
         };
@@ -144,7 +144,7 @@ impl Cluster {
     }
 }
 
-/// Writes the host's document when it is not as it should be. One that is gone was removed by somebody.
+/// Writes the host's document if it is out of date. A missing one means that the host was removed.
 async fn publish_document(joined: &Joined) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
     let document = joined.identity.document();

@@ -47,7 +47,7 @@ pub(crate) fn create() -> Result<Pair, ClusterError> {
 fn certify(key: &KeyPair) -> Result<Pair, ClusterError> {
     let mut params = CertificateParams::default();
     valid_for(&mut params, AUTHORITY_HOLDS);
-    // It vouches for what its key has signed before, and a member whose clock is years ahead locks nobody out.
+    // It covers what its key has signed before, and a member whose clock is years ahead locks no host out.
     params.not_before = date_time_ymd(2000, 1, 1);
     params
         .distinguished_name

@@ -7,7 +7,7 @@ use berth_wire::cluster::{FORMAT, HostDocument};
 /// A host's name stands in URLs and certificates.
 const MAX_NAME_BYTES: usize = 63;
 
-/// What this machine is. The name of the machine is a label: whoever sends it may not be the first.
+/// The document of this machine. Its name is only a label, which another host may have already.
 pub(crate) fn describe(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
     let mut name: String = name
         .chars()

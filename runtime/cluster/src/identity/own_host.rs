@@ -42,7 +42,7 @@ pub struct OwnHost {
     pub is_fixed: bool,
     /// Its store is a member of the cluster's, and not a gateway to it.
     pub is_member: bool,
-    /// What all hosts of the cluster know, and nobody else.
+    /// The secret that all hosts of the cluster share.
     pub key: String,
     /// When it joined, in seconds since 1970.
     pub since: i64,
@@ -152,7 +152,7 @@ impl Folder {
             .map_err(|error| ClusterError::internal(&format!("reading {}", path.display()), &error))
     }
 
-    /// Writes a file whole or not at all; nobody but its owner may read it.
+    /// Writes a file atomically, readable only by its owner.
     pub(crate) fn write(&self, file: &str, text: &str) -> Result<(), ClusterError> {
         let path = self.path(file);
         let written = self.replace(&path, text);

@@ -16,7 +16,7 @@ use crate::agent::AgentState;
 use crate::state::WRITE_TIMEOUT;
 use crate::transport::relay::Upstreams;
 
-/// Seconds that a host counts as there without a word. It says one at each [`BEAT`]: two may be lost.
+/// Seconds after which a host without a heartbeat is lost. It sends one at each [`BEAT`], so two may be lost.
 const LEASE: u64 = 3 * BEAT.as_secs();
 /// When a renewal takes longer, a gateway looks for a better member.
 const SLOW_RENEWAL: Duration = Duration::from_millis(700);

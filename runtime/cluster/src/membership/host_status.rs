@@ -20,13 +20,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// How often load and memory are looked at when nothing else has changed.
 const UPKEEP: Duration = Duration::from_secs(30);
-/// Every host hears of every status, so a load is news only when it is off by this much, and by this share of itself.
+/// Every host receives every status, so a load is reported only when it is off by this much, and by this share of itself.
 const LOAD_STEP: f64 = 0.2;
-/// Free memory is news when it is off by one of so many parts of all memory.
+/// Free memory is reported when it is off by this fraction of all memory.
 const MEMORY_STEPS: u64 = 50;
 /// The longest document: the store takes 1.5 MB, some of which the form needs.
 const MAX_STATUS_BYTES: usize = 1 << 20;
-/// Images, volumes and networks that a host tells of; the others count only while it answers.
+/// How many images, volumes and networks a host reports; the others count only while it responds.
 const MAX_LISTED: usize = 1_000;
 
 /// Tells what runs here and what the host has, whenever that changes.
@@ -66,7 +66,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             Ok::<_, ClusterError>(())
         };
         if let Err(error) = reporting.await {
-            tracing::debug!(reason = %error, "the host's containers were not told");
+            tracing::debug!(reason = %error, "the host's containers were not reported");
             sleep(RETRY_INTERVAL).await;
             continue;
         }
@@ -78,7 +78,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
     }
 }
 
-/// Whether load and free memory are still about what was told.
+/// Whether load and free memory are still close to the reported ones.
 fn is_as_busy(reported: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
     (reported.load - now.load).abs() < LOAD_STEP * reported.load.max(1.0)
         && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_STEPS

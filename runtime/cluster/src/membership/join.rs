@@ -24,7 +24,7 @@ use crate::transport::http::post_json;
 use crate::transport::tls::connect_pinned;
 use berth_scheduler::keys::{membership, of as key};
 
-/// The requests at the entrance.
+/// The routes of the peer server.
 pub(crate) const JOIN: &str = "/join";
 pub(crate) const RENEW: &str = "/renew";
 pub(crate) const DUPLICATE: &str = "/duplicate";
@@ -45,7 +45,7 @@ const MAX_SKEW: i64 = 60;
 pub(crate) struct Applicant {
     pub(crate) secret: String,
     pub(crate) public_key: String,
-    /// What it says to whoever calls it back.
+    /// The challenge that it sends to a host that calls it back.
     pub(crate) password: String,
     pub(crate) peer_port: u16,
     /// Its clock, in seconds since 1970.
@@ -73,7 +73,7 @@ pub(crate) struct Renewal {
     pub(crate) public_key: String,
 }
 
-/// The answer, also to a member that needs the authority's key.
+/// The response, also to a member that needs the authority's key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Granted {
     pub(crate) text: String,
@@ -91,7 +91,7 @@ pub(crate) fn address_towards(other: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Asks one host after the other, and gives the answer of the first that is reached.
+/// Tries one host after the other, and returns the response of the first that is reached.
 pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admission, ClusterError> {
     let mut silent = Vec::new();
     for endpoint in &token.addresses {
@@ -110,7 +110,7 @@ pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admiss
 /// Says a password to everybody who connects: the other host proves by it that it reaches this one, and no other.
 pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
     while let Ok((mut stream, _)) = listener.accept().await {
-        // Whoever does not listen was another one.
+        // A caller that does not read is not the admitting host.
         drop(stream.write_all(password.as_bytes()).await);
     }
 }

@@ -1,4 +1,4 @@
-//! The port for other hosts. Whoever calls has a certificate of the cluster, but for one request: to join.
+//! The port for other hosts. Every request but a join needs a certificate of the cluster.
 
 use std::convert::Infallible;
 use std::io;
@@ -30,11 +30,11 @@ use crate::state::ClusterStore;
 use crate::transport::tls::PeerTransport;
 use crate::transport::tls::{Purpose, holds_for, probe_silence};
 
-/// Connections at once; further ones wait. Each container that somebody watches from afar has one.
+/// Concurrent connections; further ones wait. Each stream from a container to another host's client has one.
 const CONNECTIONS: usize = 4_096;
 /// A caller has its handshake done in this time.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// A request to join or for a certificate is answered in this time.
+/// Timeout of a request to join or for a certificate.
 const JOINING: Duration = Duration::from_secs(20);
 /// Pause after an accept that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -223,5 +223,5 @@ async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, Clus
 }
 
 fn document(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {
-    serde_json::to_vec(document).map_err(|error| ClusterError::internal("writing an answer", &error))
+    serde_json::to_vec(document).map_err(|error| ClusterError::internal("writing a response", &error))
 }

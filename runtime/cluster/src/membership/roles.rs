@@ -82,7 +82,7 @@ pub struct MemberSettings {
     pub name: String,
     /// The port for other members, on all addresses.
     pub port: u16,
-    /// What others are told to use.
+    /// The advertised peer URL.
     pub url: String,
     /// `NAME=URL[,..]` of a cluster that it joins now; `None` for a member that is there.
     pub initial_cluster: Option<String>,
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_there_become_members() {
+    fn the_oldest_hosts_become_members() {
         for (members, others, wanted) in [
             (1, 1, &["01"][..]),
             (2, 1, &["02"]),

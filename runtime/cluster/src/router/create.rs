@@ -1,4 +1,4 @@
-//! New containers at the cluster's socket: the request goes to the store, the scheduler finds a host, and the client has its answer
+//! New containers at the cluster socket: the request goes to the store, the scheduler finds a host, and the client gets its response
 //! when that host has made the container.
 
 use std::collections::BTreeSet;
@@ -113,7 +113,7 @@ impl Router {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        // The store may still take it, when nobody waits for the container any more.
+        // The store may still apply it, when no client waits for the container any more.
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
         tokio::spawn(async move {
             if store
@@ -129,7 +129,7 @@ impl Router {
         Err(self.no_majority(&why).await)
     }
 
-    /// The store does not answer: which of its members do not?
+    /// The error for a store that does not respond, with the members that cannot be reached.
     async fn no_majority(&self, why: &str) -> ClusterError {
         let mut calling = tokio::task::JoinSet::new();
         for member in self.hosts().into_iter().filter(|host| host.is_member) {

@@ -12,7 +12,7 @@ use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::encode;
 
-/// Processes whose host is remembered; beyond it all are forgotten, and looked for anew.
+/// How many execs the router remembers the host of; beyond that all are forgotten, and looked up again.
 const MAX_EXECS: usize = 10_000;
 /// As many digits of an id are no accident of a name.
 const PREFIX: usize = 12;
@@ -41,7 +41,7 @@ pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
 
 impl Router {
     /// The host of a container, and its id. One of this host comes first, unless the cluster has replaced it; then the cluster's
-    /// containers, then what the hosts have told of their own, and at last the hosts are asked.
+    /// containers, then those that hosts have reported as their own, and at last the hosts are asked.
     pub(super) async fn find_container(
         self: &Arc<Self>,
         reference: &str,
@@ -145,7 +145,7 @@ impl Router {
         Some((host.id.clone(), container.id.clone()))
     }
 
-    /// The first other host that answers a question with success.
+    /// The first other host that responds with success.
     pub(super) async fn other_with(self: &Arc<Self>, target: &str) -> Option<String> {
         let mut responses = self.ask_others(target).await.into_iter();
         let found = responses.find(|(_, response)| {

@@ -1,4 +1,4 @@
-//! The head of a request, as far as it says whose the request is. The rest goes on as it came.
+//! The head of a request, parsed as far as routing needs. The rest is forwarded unchanged.
 
 use std::io;
 
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_goes_on_as_it_came_but_for_one_answer() {
+    fn a_request_is_forwarded_with_connection_close() {
         let head = head(
             "POST /v1.41/containers/my%20web/stop?t=5 HTTP/1.1\r\nHost: docker\r\nConnection: keep-alive\r\nX: y\r\n\r\nbody",
         );

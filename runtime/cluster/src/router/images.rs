@@ -72,7 +72,7 @@ impl Router {
         Ok(Some(image.id))
     }
 
-    /// The image that a name means, and a host that has it: of the images with that name on the hosts that answer, the one that
+    /// The image that a name means, and a host that has it: of the images with that name on the hosts that respond, the one that
     /// was tagged last.
     pub(super) async fn current_image(
         self: &Arc<Self>,

@@ -1,4 +1,4 @@
-//! Requests that are everybody's: all hosts are asked, and what they say becomes one answer.
+//! Requests that go to all hosts, whose responses are merged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ fn uncreated(view: &View, host: &str) -> Vec<Value> {
     rows.collect()
 }
 
-/// The refusal of the host that was asked, if it refuses or does not answer: what it does not understand, no other one does.
+/// The error of this host's engine, if it has one: the other engines would reject the request too.
 fn local_error(responses: &Responses) -> Option<Route> {
     match responses.first() {
         Some((_, Ok(response))) if response.status.is_success() => None,
@@ -131,7 +131,7 @@ impl Router {
         Route::json(&merge::containers(lists.collect(), limit))
     }
 
-    /// The containers of a host that does not answer. Nobody knows whether they run.
+    /// The last reported containers of a host that does not respond. Their state is unknown.
     fn last_known(
         &self,
         host: &HostDocument,
@@ -290,7 +290,7 @@ impl Router {
         Route::json(&merge::sum(documents.collect()))
     }
 
-    /// What is not used on one host may be the last copy of something: nobody removes it on all of them by accident.
+    /// A prune names one host: an object that is unused there may be the last one of its kind in the cluster.
     pub(super) fn prune(&self, head: &Head) -> Result<Route, ClusterError> {
         let mut filters = filters(head);
         let nodes = filters.remove("node").unwrap_or_default();

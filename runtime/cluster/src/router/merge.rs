@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::state::view::View;
 
-/// What a host has answered, or was last known to have.
+/// A host's response, or its last report.
 pub(super) struct Rows<'a> {
     pub(super) host: &'a HostDocument,
     pub(super) rows: Vec<Value>,
@@ -109,7 +109,7 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
     });
 }
 
-/// Whether a container of a silent host belongs to a list, as far as that can be told of what was last known.
+/// Whether a container of a silent host matches the filters of a list, as far as its last report shows.
 pub(super) fn fits(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String>>) -> bool {
     let label = |wanted: &String| {
         let (name, value) = wanted
@@ -131,7 +131,7 @@ pub(super) fn fits(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String
                     .is_some_and(|id| id.starts_with(wanted.as_str()))
             }),
             "status" => wanted.iter().any(|wanted| row["State"] == wanted.as_str()),
-            // Nobody knows, and a container too many is seen.
+            // The report cannot decide it, and an extra row is better than a missing one.
             _ => true,
         })
 }

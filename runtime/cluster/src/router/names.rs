@@ -1,4 +1,4 @@
-//! A name is given once at the cluster's socket. The scheduler sees to that for new containers; a rename holds the name meanwhile.
+//! A name is given once at the cluster socket. The scheduler sees to that for new containers; a rename holds the name meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +119,7 @@ impl Router {
             Ok(Route::Respond(response.status, Value::Null))
         };
         let renamed = renamed.await;
-        // It goes by itself if the store does not answer.
+        // The key expires if the store does not respond.
         drop(
             self.store
                 .client

@@ -1,5 +1,5 @@
 //! Where the things are that a new container names. The engines are asked, since a client may have made a volume a moment ago; of
-//! a host that does not answer, its last word counts.
+//! a host that does not respond, its last report counts.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::agent::documents::{is_user_network, network_body, shared_with};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
 
-/// The hosts that have something, with what they say of it; null for a host that does not answer.
+/// The hosts that have an object, each with its document; null for a host that does not respond.
 pub(super) type Holders = Vec<(String, Value)>;
 
 impl Router {
@@ -32,7 +32,7 @@ impl Router {
         Ok(self.other_holders(target, has).await)
     }
 
-    /// The other hosts that have something; those that answer come first.
+    /// The other hosts that have an object; those that respond come first.
     pub(super) async fn other_holders(
         self: &Arc<Self>,
         target: &str,
@@ -63,7 +63,7 @@ impl Router {
         holders
     }
 
-    /// The image of this name, and a host that has it; none if no host that answers has.
+    /// The image of this name, and a host that has it; none if no responding host has.
     pub(super) async fn pin_image(
         self: &Arc<Self>,
         name: &str,

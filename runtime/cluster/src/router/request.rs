@@ -137,7 +137,7 @@ pub(super) fn volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
     sources(host).filter(|source| !source.starts_with('/'))
 }
 
-/// A path or a device of the host that a request names, in words.
+/// Describes a path or a device of the host that a request names.
 pub(super) fn path_of_host(host: &HostConfig) -> Option<String> {
     let path = sources(host)
         .find(|source| source.starts_with('/'))

@@ -1,4 +1,4 @@
-//! What the hosts have told about themselves and their containers, followed in the store. [`berth_scheduler::keys`] lists the keys.
+//! The documents of hosts and containers, followed in the store. [`berth_scheduler::keys`] lists the keys.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 /// Pause after a failure before the store is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// After this time without a word the store is asked anew: the member behind a gateway may have died in silence.
+/// A watch that is silent for this long is opened again: the member behind a gateway may have died.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state, and what this host has seen of its history.
@@ -96,7 +96,7 @@ impl View {
         labels
     }
 
-    /// For how long nothing was heard of a host; `None` for one that is there.
+    /// For how long a host has had no lease; `None` if it has one.
     pub(crate) fn silent_for(&self, id: &str) -> Option<Duration> {
         self.silent.get(id).map(Instant::elapsed)
     }
@@ -203,7 +203,7 @@ impl Confirmed {
     }
 }
 
-/// Follows the documents for as long as somebody wants to know.
+/// Follows the documents until the last receiver is dropped.
 pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
         let (listing, index) = match list(&store).await {

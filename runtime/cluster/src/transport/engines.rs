@@ -1,4 +1,4 @@
-//! Calls of the engine of any host: of this one by its socket, of the others by their entrances.
+//! Connections to engines: to this host's by its socket, to the others through their peer servers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
@@ -22,23 +22,23 @@ use crate::state::view::{View, host_port};
 use crate::transport::http::{BufferedResponse, ask, get, open};
 use crate::transport::tls::{CONNECT_TIMEOUT, Duplex, Purpose};
 
-/// Longest wait for the engine of this host, without which there is no answer at all.
+/// Timeout for the engine of this host, without which a request cannot be served at all.
 pub(crate) const LOCAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Between two requests that keep a connection open: an engine closes one that has rested for 30 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// For at least so long after its last client the cluster's socket stays connected with all hosts. All hosts connected with all others all the
+/// For at least so long after its last client the cluster socket stays connected with all hosts. All hosts connected with all others all the
 /// time would be a million connections for a thousand.
 const WARM: Duration = Duration::from_secs(3_600);
 /// The first client's own request goes ahead by this.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-/// For each host, by its id and its address, one connection that has answered a question and rests. A handshake costs more than
+/// One idle connection for each host, by its id and its address. A handshake costs more than
 /// a list does, and `docker ps` needs one with every host.
 #[derive(Debug, Default)]
 pub(crate) struct KeptConnections {
     resting: Mutex<Resting>,
-    /// A client has come to the cluster's socket.
+    /// A client has come to the cluster socket.
     pub(crate) wanted: Notify,
 }
 
@@ -50,7 +50,7 @@ impl KeptConnections {
     }
 }
 
-/// Keeps a connection with each host that has its lease, while the cluster's socket is in use.
+/// Keeps a connection with each host that has its lease, while the cluster socket is in use.
 pub(crate) async fn keep_warm(engines: Arc<Engines>) {
     loop {
         engines.kept.wanted.notified().await;
@@ -62,7 +62,7 @@ pub(crate) async fn keep_warm(engines: Arc<Engines>) {
             let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
             for id in ids {
                 if engines.view.borrow().is_ready(&id) {
-                    // Whoever needs a host that does not answer hears of it then.
+                    // A failure is reported by the next request that needs the host.
                     drop(timeout(CONNECT_TIMEOUT, engines.get(&id, "/_ping", CONNECT_TIMEOUT)).await);
                 }
             }
@@ -139,7 +139,7 @@ impl Engines {
         }
     }
 
-    /// A host that does not answer, in words.
+    /// The error message for a host that does not respond.
     pub(crate) fn silence(&self, host: &HostDocument) -> String {
         match self.view.borrow().silent_for(&host.id) {
             Some(silent) => format!("{} silent for {} s", host.name, silent.as_secs()),

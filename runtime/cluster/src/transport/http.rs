@@ -1,4 +1,4 @@
-//! One request of HTTP over a connection that is there, and its whole answer.
+//! One HTTP request over an open connection, and its whole response.
 
 use std::error::Error;
 use std::io;
@@ -19,10 +19,10 @@ use tokio::time::timeout;
 use crate::error::ClusterError;
 use crate::transport::tls::Duplex;
 
-/// The longest answer: a list of some ten thousand containers.
+/// Enough for a list of some ten thousand containers.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// A whole answer.
+/// A response with its whole body.
 #[derive(Debug, Clone)]
 pub(crate) struct BufferedResponse {
     pub(crate) status: StatusCode,
@@ -35,7 +35,7 @@ impl BufferedResponse {
         serde_json::from_slice(&self.body).map_err(io::Error::other)
     }
 
-    /// Itself, or the engine's refusal in its own words.
+    /// Itself, or the engine's error.
     pub(crate) fn success(self) -> Result<Self, ClusterError> {
         if self.status.is_success() {
             return Ok(self);
@@ -48,7 +48,7 @@ impl BufferedResponse {
         ))
     }
 
-    /// The same for an answer that tells of progress: its last line is the failure, if there is one.
+    /// The same for a stream of progress messages: its last line is the error, if there is one.
     pub(crate) fn finished(self) -> Result<(), ClusterError> {
         let body = self.success()?.body;
         let text = String::from_utf8_lossy(&body);
@@ -71,7 +71,7 @@ pub(crate) fn image_path(image: &str, action: &str) -> String {
     format!("/images/{}/{action}", parts.join("/"))
 }
 
-/// Asks, and waits for the answer so long at most.
+/// Sends a request and reads its response, with a timeout.
 pub(crate) async fn ask(
     stream: impl Duplex + 'static,
     method: Method,
@@ -101,7 +101,7 @@ pub(crate) async fn send(
     timeout(limit, asking).await.map_err(|_| slow())?
 }
 
-/// Sends a request and reads the head of its answer. The connection goes on beside it for as long as somebody reads.
+/// Sends a request and reads the head of its response. A task drives the connection while the body is read.
 async fn begin<B>(stream: impl Duplex + 'static, request: Request<B>) -> io::Result<Response<Incoming>>
 where
     B: Body<Data = Bytes> + Send + 'static,
@@ -174,7 +174,7 @@ async fn whole(response: Response<Incoming>) -> io::Result<BufferedResponse> {
     Ok(BufferedResponse { status, body })
 }
 
-/// Sends a document to another host and reads the one that it answers with. What it refuses is told in its own words.
+/// Posts a document to another host, and returns the one in its response, or its error.
 pub(crate) async fn post_json<T: DeserializeOwned>(
     stream: impl Duplex + 'static,
     target: &str,

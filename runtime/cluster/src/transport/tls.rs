@@ -1,5 +1,5 @@
 //! How hosts reach each other: TLS 1.3 with certificates of the cluster's authority. The protocol that the caller names (ALPN) says
-//! who answers behind the port.
+//! which service is behind the port.
 
 use std::collections::HashMap;
 use std::io;
@@ -38,7 +38,7 @@ pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// Who answers at the entrance.
+/// The services of the peer server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Joining and certificates.
@@ -250,8 +250,8 @@ pub(crate) fn holds_for(certificate: &CertificateDer<'_>) -> Option<Duration> {
     rest.filter(|_| valid.start <= now.as_secs())
 }
 
-/// Looks at callers: whoever joins has no certificate yet, and one that was away for too long has an old one. Those may ask for a new
-/// certificate and nothing else, which the entrance sees to.
+/// Verifies client certificates. A joining host has none, and one that was off for too long has an expired one. Those may ask for a new
+/// certificate and nothing else, which the peer server enforces.
 #[derive(Debug)]
 struct Callers(Clients);
 

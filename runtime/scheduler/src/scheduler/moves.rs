@@ -1,7 +1,7 @@
 //! Groups that have a host, and may need another one. Planned moves are in `handover`.
 //!
 //! ```text
-//!   fail-over   the lease ends ─► registrations go ─► new place ─► the new host takes it, and evicts the old copy ─► starts
+//!   fail-over   the lease ends ─► registrations go ─► new place ─► the new host takes it, and evicts the old instance ─► starts
 //!   return      the old host is back before that take: the place is its own again, and nothing was stopped
 //! ```
 
@@ -328,8 +328,8 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    /// An old copy on a host that is back, of a member whose new host was lost before it took over. The group cannot return,
-    /// since other members have moved, and no new host is there to evict the copy.
+    /// An old instance on a host that is back, of a member whose new host was lost before it took over. The group cannot return,
+    /// since other members have moved, and no new host is there to evict the instance.
     fn stranded_instance(&self, member: &Member<'a>) -> Option<&'a Placement> {
         let is_stranded = |instance: &&Placement| {
             self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host)
@@ -427,7 +427,7 @@ impl<'a> Round<'a, '_> {
     }
 }
 
-/// The place of a member's copy, if that was made and nothing has evicted it.
+/// The place of a member's instance, if that was made and nothing has evicted it.
 fn intact_instance<'a>(member: &Member<'a>) -> Option<&'a Placement> {
     let container = member.container;
     let is_evicted = !container.is_taken() && container.plan.as_ref().is_some_and(|plan| plan.is_final);

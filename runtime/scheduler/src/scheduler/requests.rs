@@ -13,7 +13,7 @@ use crate::state::{Container, Stored};
 const GRACE: u64 = 1_000;
 /// Milliseconds after which a host that has not taken a new container is passed over: it may be dead with its lease still running.
 const UNTAKEN: u64 = 2_000;
-/// Seconds for which `berth why` can tell of a refusal.
+/// Seconds for which `berth why` can show a rejection.
 const REJECTION_TTL: u64 = 3_600;
 
 const CONFLICT: u16 = 409;

@@ -18,7 +18,7 @@ pub(super) enum Timer {
     Lost(String),
     /// No host schedules after this term.
     Vacant(u64),
-    /// In a term, a request has no answer.
+    /// In a term, a request is not scheduled.
     Unscheduled(u64, u64),
     /// No host fits a request.
     Unfit(u64),

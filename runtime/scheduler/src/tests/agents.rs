@@ -28,7 +28,7 @@ fn a_report_that_arrives_twice_does_not_replace_a_later_one() {
 }
 
 #[test]
-fn a_copy_may_run_after_a_reboot_only_on_the_word_of_a_current_state() {
+fn an_instance_may_run_after_a_reboot_only_if_a_current_state_allows_it() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.run(&named("web"));
     let agent = |lease| Agent { host: "a", lease };
@@ -96,7 +96,7 @@ fn a_running_copy_does_not_give_way_to_one_that_was_made_for_a_restored_request(
 }
 
 #[test]
-fn a_running_copy_outlives_the_refusal_of_its_restored_request() {
+fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.stalled.insert("a");
     cluster.write(&submit("web", &on("web", "a")));

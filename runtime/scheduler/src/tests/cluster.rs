@@ -25,7 +25,7 @@ pub(super) struct Cluster {
     pub(super) locals: BTreeMap<String, Local>,
     /// Hosts whose agents do nothing, though they may have a lease.
     pub(super) stalled: BTreeSet<&'static str>,
-    /// Hosts whose engines create nothing, with the status of their answer.
+    /// Hosts whose engines create nothing, with the status of their error.
     pub(super) broken: BTreeMap<&'static str, u16>,
     /// Containers that do not start on a host.
     pub(super) unstartable: Vec<(&'static str, &'static str)>,
@@ -56,7 +56,7 @@ pub(super) fn rule(text: &str) -> Rule {
     Rule::parse(text).unwrap()
 }
 
-/// A request that wishes for a host, and may leave it.
+/// A request that prefers a host, and may leave it.
 pub(super) fn on(name: &str, host: &str) -> Request {
     with(name, |request| {
         request.constraints.push(rule(&format!("node==~{host}")))
@@ -202,7 +202,7 @@ impl Cluster {
         Agent { host, lease: LEASE }.reconcile(&self.state, &self.locals[host])
     }
 
-    /// Lets milliseconds pass, and then everybody act until nobody has anything to do.
+    /// Lets milliseconds pass, and then runs scheduler and agents until they are idle.
     pub(super) fn wait(&mut self, span: u64) {
         self.now += span;
         for _ in 0..200 {
@@ -330,7 +330,7 @@ impl Cluster {
         instance.observed.as_mut().unwrap()
     }
 
-    /// `docker run` with a restart policy. Returns the host, or the words of the refusal.
+    /// `docker run` with a restart policy. Returns the host, or the message of the rejection.
     pub(super) fn run(&mut self, request: &Request) -> String {
         self.run_as(&request.name, request)
     }
