@@ -157,6 +157,11 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
              log names another cause",
         );
     }
+    if !hosts.iter().any(|row| row.is_own) {
+        note(
+            "this host is not in the list. If it was removed from its cluster, run berth leave --force, and then berth join",
+        );
+    }
     say_what_two_can(&hosts);
     Ok(0)
 }

@@ -9,6 +9,7 @@ mod build_contexts;
 mod buildkit_calls;
 mod cgroup_parents;
 mod clocks;
+mod cluster_socket;
 mod commit;
 mod corpus;
 mod devices;

@@ -1,10 +1,11 @@
 //! The daemon under test: Berth's engine, or with `REFERENCE` in the environment the real dockerd, on which the same
 //! assertions must hold. `REFERENCE=dockerd` starts one for each test, `REFERENCE=unix:///path` takes an empty one.
+//! `REFERENCE=cluster` stands for the cluster socket of one host, with all containers on another.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
-use berth_harness::{Dockerd, Engine, Scratch, skip};
+use berth_harness::{Dockerd, Engine, Hosts, Scratch, skip};
 
 use crate::berth;
 
@@ -29,6 +30,18 @@ pub(crate) enum Daemon {
     Berth(Engine),
     /// The real dockerd.
     Reference(Dockerd),
+    /// Two hosts; the socket is that of the first, which takes no containers.
+    Cluster(Box<Hosts>),
+}
+
+fn two_hosts() -> Hosts {
+    let hosts = Hosts::start(&berth(), 2);
+    for at in 0..2 {
+        hosts.berth(at, &["rmi", "app"]).ok();
+    }
+    hosts.join_all();
+    hosts.cluster(0)[0].ok(&["node", "update", "--availability", "pause", "host0"]);
+    hosts
 }
 
 impl Daemon {
@@ -48,13 +61,14 @@ impl Daemon {
         match value.strip_prefix("unix://") {
             Some(path) => Self::Reference(Dockerd::given(Path::new(path))),
             None if value == "dockerd" => Self::Reference(Dockerd::start(scratch)),
-            None => panic!("REFERENCE is `dockerd` or `unix:///path`, not {value:?}"),
+            None if value == "cluster" => Self::Cluster(Box::new(two_hosts())),
+            None => panic!("REFERENCE is `dockerd`, `cluster` or `unix:///path`, not {value:?}"),
         }
     }
 
-    /// Whether it is dockerd.
+    /// Whether the test has its socket only.
     pub(crate) fn is_reference(&self) -> bool {
-        matches!(self, Self::Reference(_))
+        !matches!(self, Self::Berth(_))
     }
 
     /// Whether a part of a test must be left out on the reference, for a reason that is told and counted.
@@ -66,6 +80,7 @@ impl Daemon {
         match self {
             Self::Berth(engine) => engine.socket(),
             Self::Reference(dockerd) => dockerd.socket(),
+            Self::Cluster(hosts) => hosts.path(0, "cluster.sock"),
         }
     }
 
@@ -81,6 +96,7 @@ impl Daemon {
                 engine.leftovers().expect_none();
             }
             Self::Reference(dockerd) => dockerd.clear(),
+            Self::Cluster(_) => {}
         }
     }
 }
@@ -94,7 +110,7 @@ impl Deref for Daemon {
     fn deref(&self) -> &Engine {
         match self {
             Self::Berth(engine) => engine,
-            Self::Reference(_) => panic!("{OWN}"),
+            Self::Reference(_) | Self::Cluster(_) => panic!("{OWN}"),
         }
     }
 }
@@ -103,7 +119,7 @@ impl DerefMut for Daemon {
     fn deref_mut(&mut self) -> &mut Engine {
         match self {
             Self::Berth(engine) => engine,
-            Self::Reference(_) => panic!("{OWN}"),
+            Self::Reference(_) | Self::Cluster(_) => panic!("{OWN}"),
         }
     }
 }

@@ -210,6 +210,9 @@ fn a_kill_ends_a_loop_of_restarts() {
 
 #[test]
 fn after_a_reboot_a_container_starts_behind_the_one_that_it_uses() {
+    if skipped("it restarts the engine") {
+        return;
+    }
     let mut bench = Bench::start(&["--stop-containers"], |mut clients| clients.remove(0));
     let names = ["c0", "c1", "c2", "c3", "c4"];
     let uses = [

@@ -93,6 +93,26 @@ fn a_drain_waits_for_each_replica_and_names_the_data_that_stays() {
 }
 
 #[test]
+fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    for name in ["one", "two"] {
+        let flags = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1";
+        only_on(&hosts, 1, || sleeper(&docker, name, flags)).ok();
+        docker.ok(&["exec", name, "touch", "/tmp/ready"]);
+    }
+    for _ in 0..2 {
+        let drained = hosts.berth(0, &["drain", "host1"]);
+        assert_eq!(drained.code, 1, "{drained:?}");
+        assert_eq!(running_on(&hosts, 1), ["two"]);
+    }
+    docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
+    until("the move of two", PATIENCE, || {
+        (running_on(&hosts, 0) == ["one", "two"]).then_some(())
+    });
+}
+
+#[test]
 fn a_project_fails_over_in_order_and_with_its_inline_configs() {
     let mut hosts = cluster(3);
     let file = r#"

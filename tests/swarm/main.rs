@@ -17,6 +17,7 @@ mod outages;
 mod placing;
 mod processes;
 mod random;
+mod recovery;
 mod renewing;
 mod setup;
 mod singles;

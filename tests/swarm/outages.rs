@@ -4,8 +4,8 @@ use berth_harness::{Hosts, need_root, until};
 
 use crate::processes::{cgroups, end, sleepers};
 use crate::{
-    PATIENCE, berth, cluster, door, expect_lost, expect_voters, expect_why, host_of, only_on, running_on,
-    shell, sleeper,
+    PATIENCE, berth, cluster, door, expect_lost, expect_voters, expect_why, host_of, keys, only_on,
+    running_on, shell, sleeper,
 };
 
 #[test]
@@ -103,6 +103,7 @@ fn an_announced_shutdown_fails_over_without_the_minute_of_an_upgrade() {
     .ok();
     let mut hosts = cluster(2);
     only_on(&hosts, 1, || sleeper(&door(&hosts, 0), "web", "--restart always")).ok();
+    expect_why(&hosts, 0, "web", "keeps its image ready");
     std::fs::write("/run/berth-shutdown", "").unwrap();
     assert!(hosts.process(1).stop().success());
     until("web on host0", PATIENCE, || {
@@ -122,6 +123,7 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
     let hosts = cluster(2);
     let docker = door(&hosts, 0);
     only_on(&hosts, 1, || sleeper(&docker, "web", "--restart always")).ok();
+    expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
     until("the fail-over", PATIENCE, || {
         (running_on(&hosts, 0) == ["web"]).then_some(())
@@ -149,4 +151,21 @@ fn etcdctl_names_a_member_that_is_down() {
         let health = hosts.lan.on(0, || berth_harness::run(&mut etcdctl, PATIENCE));
         (health.code != 0 && health.stderr.contains("http://192.0.2.3:2379 is unhealthy")).then_some(())
     });
+}
+
+#[test]
+fn a_run_while_the_leader_loses_power_does_not_ask_for_that_host_back() {
+    let mut hosts = cluster(3);
+    let leads = |at: &u8| {
+        keys(&hosts, *at, "GET", "/v2/stats/self", "").is_some_and(|stats| stats["state"] == "StateLeader")
+    };
+    let leader = until("a leader", PATIENCE, || (0..3).find(leads));
+    let docker = door(&hosts, (leader + 1) % 3);
+    sleeper(&docker, "before", "").ok();
+    hosts.power_off(leader);
+    let run = sleeper(&docker, "web", "");
+    assert!(
+        !run.stderr.contains(&format!("needs host{leader} back")),
+        "{run:?}"
+    );
 }

@@ -114,6 +114,7 @@ impl World {
 
     fn command(&self, at: u8, socket: &str, arguments: &[&str]) -> Finished {
         let finished = self.query(at, socket, arguments);
+        assert!(!finished.stderr.contains("Usage:"), "{finished:?}");
         let line: Vec<&str> = arguments
             .iter()
             .map(|argument| argument.get(..28).unwrap_or(argument))

@@ -87,7 +87,7 @@ impl Announcing {
         Ok(())
     }
 
-    /// Ends for good.
+    /// Ends the announcer that runs.
     pub(crate) async fn end(&self, parting: KeysAtShutdown) {
         if let Some((stop, announcer)) = self.running.lock().await.take() {
             // One that has ended already needs no stop.

@@ -132,12 +132,18 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         initial_cluster,
         skip_hash_check: args.skip_hash_check,
     };
-    // A restored member knows its cluster.
-    let next = format!(
-        "berth store --data-dir {} --name {}",
-        options.data_dir.display(),
-        options.name
-    );
+    let is_of_host =
+        options.data_dir.ends_with("store") && options.data_dir.with_file_name("cluster").is_dir();
+    let next = if is_of_host {
+        "restore the other members, and then start berth on all of them".to_owned()
+    } else {
+        // A restored member knows its cluster.
+        format!(
+            "berth store --data-dir {} --name {}",
+            options.data_dir.display(),
+            options.name
+        )
+    };
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
     let text = match output {
         Output::Text => format!(

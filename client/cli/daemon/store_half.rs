@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use berth_cluster::{Advertised, ClusterError, MemberSettings, StoreHalf, StoreRole, Working};
+use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{HostPages, HostsSettings, InitialCluster, Node, NodeConfig, TlsSettings};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
@@ -246,6 +247,20 @@ impl StoreHalf for ProcessStore {
                 Some(announcing) => announcing.advertise(advertised).await.map_err(refused),
                 None => Ok(()),
             }
+        })
+    }
+
+    fn pause_registration(&self, unregisters: bool) -> Working<'_, ()> {
+        let keys = if unregisters {
+            KeysAtShutdown::TakeKeys
+        } else {
+            KeysAtShutdown::LeaveKeys
+        };
+        Box::pin(async move {
+            if let Some(announcing) = self.announcing.get() {
+                announcing.end(keys).await;
+            }
+            Ok(())
         })
     }
 

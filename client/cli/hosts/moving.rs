@@ -41,7 +41,11 @@ pub(super) async fn drain(global: &Global, args: &DrainArgs) -> Outcome {
     let mut rows = engine.placements(None).await?;
     // The host's own report of what runs there lags behind a move that was just aborted.
     let has_failed = |row: &PlacementRow| {
-        row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
+        if row.host == name {
+            row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
+        } else {
+            !row.waits.is_empty()
+        }
     };
     rows.retain(|row| followed.contains(&row.id) && has_failed(row));
     for row in rows.iter().filter(|row| row.host != name) {
@@ -131,7 +135,14 @@ fn left_data(row: &PlacementRow) -> String {
 async fn what_is_left(engine: &EngineClient, name: &str) -> Outcome {
     let mut running = 0;
     for _ in 0..FINAL_POLLS {
-        running = host(engine, name).await?.running;
+        let drained = host(engine, name).await?;
+        running = drained.running;
+        if drained.silent.is_some() && running > 0 {
+            note(&format!(
+                "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
+            ));
+            return Ok(FAILED);
+        }
         if running == 0 {
             note(&format!(
                 "no container runs on {name}. berth drain --undo {name} lets it have some again"

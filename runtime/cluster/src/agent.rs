@@ -152,7 +152,12 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 };
                 if busy.len() < AT_ONCE && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
-                    let task = working.spawn(carry_out(Arc::clone(&agent), id, container, step));
+                    // After a partition the view catches up through placements that are long outdated.
+                    let task = if step == Step::Start && !agent.fencing.is_certain(&view) {
+                        working.spawn(postpone())
+                    } else {
+                        working.spawn(carry_out(Arc::clone(&agent), id, container, step))
+                    };
                     busy.insert(task.id(), name);
                 }
             }
@@ -168,6 +173,11 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
         }
     }
+}
+
+async fn postpone() -> Outcome {
+    sleep(RETRY_INTERVAL).await;
+    Outcome::default()
 }
 
 async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, step: Step) -> Outcome {

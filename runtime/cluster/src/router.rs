@@ -52,6 +52,9 @@ mod volumes;
 
 /// How long a connection may wait for its next request; the engine has the same limit.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The response to something that is not HTTP, as dockerd has it.
+const BAD_REQUEST: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n400 Bad Request";
 /// Pause after an accept that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -125,6 +128,12 @@ impl Router {
     async fn serve_connection(self: &Arc<Self>, mut client: UnixStream) -> io::Result<()> {
         let mut pipelined = BytesMut::new();
         while let Ok(head) = timeout(IDLE_TIMEOUT, Head::read(&mut client, pipelined)).await {
+            if head
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
+            {
+                return client.write_all(BAD_REQUEST).await;
+            }
             let Some(mut head) = head? else { break };
             if head.method == "POST" && head.segments() == ["swarm", "leave"] {
                 // Leaving closes this socket with its connections, and the client still needs the response.

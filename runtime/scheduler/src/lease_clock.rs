@@ -77,6 +77,12 @@ impl LeaseClock {
         self.until = Duration::ZERO;
     }
 
+    /// Whether the lease is certain to last now, and the state has everything that happened before it was last in doubt.
+    pub fn is_certain(&mut self, state: &State, now: Duration) -> bool {
+        self.see(state);
+        self.awaited.is_none() && now < self.until
+    }
+
     /// When an instance has to have been killed, as far as is known now; zero if it may not start. An earlier result stays valid.
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.see(state);
@@ -154,5 +160,19 @@ mod tests {
         assert_eq!(renew(&state, 119, 119, 12), (false, 127));
         placement(&mut state, "b", 13);
         assert_eq!(renew(&state, 122, 122, 14), (false, 130), "it is handed over");
+    }
+
+    #[test]
+    fn a_lease_is_certain_from_when_the_state_has_caught_up_until_it_may_end() {
+        let at = Duration::from_secs;
+        let (mut state, mut lease_clock) = (State::default(), LeaseClock::default());
+        assert!(!lease_clock.is_certain(&state, at(100)));
+        let write = lease_clock.begin(&state, at(100));
+        lease_clock.confirm(write, LEASE, 3, at(100));
+        placement(&mut state, "a", 2);
+        assert!(!lease_clock.is_certain(&state, at(101)));
+        placement(&mut state, "b", 3);
+        assert!(lease_clock.is_certain(&state, at(107)));
+        assert!(!lease_clock.is_certain(&state, at(108)));
     }
 }

@@ -1,6 +1,6 @@
 //! What users do, and what they may expect from the outcome.
 
-use berth_harness::Finished;
+use berth_harness::{Finished, request_unix};
 
 use super::{Container, Expected, World};
 use crate::processes::sleepers;
@@ -32,11 +32,7 @@ impl World {
             (36..58, _) | (_, None) => self.run(at),
             (58..66, Some(index)) => self.end(at, index, &["stop"], Expected::Stopped),
             (66..74, Some(index)) => self.end(at, index, &["rm", "-f"], Expected::Removed),
-            (74..80, Some(index)) => {
-                let shares = 100 + self.serial;
-                let updated = self.on(at, index, &["update", "--cpu-shares", &shares.to_string()], &[]);
-                self.containers[index].cpu_shares = (updated.code == 0).then_some(shares);
-            }
+            (74..80, Some(index)) => self.update(at, index),
             (80..86, Some(index)) => {
                 let name = format!("c{}", self.serial);
                 self.containers[index].name =
@@ -52,6 +48,31 @@ impl World {
             CLUSTER,
             &[before, &[&self.containers[index].id], after].concat(),
         )
+    }
+
+    /// `berth` has no `update`.
+    fn update(&mut self, at: u8, index: usize) {
+        let (shares, target) = (
+            100 + self.serial,
+            format!("/containers/{}/update", self.containers[index].id),
+        );
+        let (body, json) = (
+            format!(r#"{{"CpuShares":{shares}}}"#),
+            [("Content-Type", "application/json")],
+        );
+        let response = request_unix(
+            &self.hosts.path(at, CLUSTER),
+            "POST",
+            &target,
+            &json,
+            body.as_bytes(),
+        );
+        let status = response.map(|response| response.status);
+        self.log(&format!(
+            "host{at}: update {} = {status:?}",
+            self.containers[index].id
+        ));
+        self.containers[index].cpu_shares = status.is_ok_and(|status| status == 200).then_some(shares);
     }
 
     fn put(&mut self, at: u8) {
@@ -81,8 +102,7 @@ impl World {
         let availability = if self.random.bool() { "drain" } else { "active" };
         let target = format!("/berth/hosts/host{}", self.random.u8(..self.count));
         let body = format!(r#"{{"availability":"{availability}"}}"#);
-        let response =
-            berth_harness::request_unix(&self.hosts.path(at, OWN), "POST", &target, &[], body.as_bytes());
+        let response = request_unix(&self.hosts.path(at, OWN), "POST", &target, &[], body.as_bytes());
         self.log(&format!(
             "host{at}: {target} {availability} = {:?}",
             response.map(|response| response.status)

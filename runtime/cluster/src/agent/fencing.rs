@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::{LeaseClock, LeaseWrite};
+use berth_scheduler::{LeaseClock, LeaseWrite, State};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
@@ -39,6 +39,11 @@ impl Fencing {
 
     fn lease_clock(&self) -> MutexGuard<'_, LeaseClock> {
         self.lease_clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether no container that this view has on this host can have failed over.
+    pub(super) fn is_certain(&self, view: &State) -> bool {
+        self.lease_clock().is_certain(view, since_boot())
     }
 
     pub(super) fn release(&self, id: &str) {

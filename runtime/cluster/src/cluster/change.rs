@@ -128,6 +128,7 @@ impl Cluster {
         *self.running() = None;
         self.deadlines.send_modify(BTreeMap::clear);
         for failed in [
+            self.half.pause_registration(false).await,
             self.folder.remove(),
             self.half.change(role).await,
             self.half.advertise(None).await,
@@ -258,6 +259,8 @@ impl Cluster {
         kept: BTreeMap<String, Node>,
     ) -> Result<(), ClusterError> {
         check_members(&PeerTransport::open(self.folder.clone())?, &own.peers).await?;
+        // The same address is about to lead to the cluster's store, where containers have other addresses.
+        self.half.pause_registration(true).await?;
         self.half.change(StoreRole::Nothing).await?;
         self.half.retire_saved_store()?;
         self.folder.set_host(own)?;

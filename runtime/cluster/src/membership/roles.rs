@@ -45,6 +45,9 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// Has containers registered as those of a cluster's host; `None`: as without a cluster.
     fn advertise(&self, advertised: Option<Advertised>) -> Working<'_, ()>;
 
+    /// Stops registering containers until the next [`Self::advertise`]. With `unregisters` their keys are removed first.
+    fn pause_registration(&self, unregisters: bool) -> Working<'_, ()>;
+
     /// Opens the cluster's own socket.
     fn open_socket(&self) -> Working<'_, UnixListener>;
 }

@@ -35,9 +35,12 @@ impl Router {
         let (sender, mut events) = mpsc::channel(WAITING);
         // Dropping it ends the streams.
         let mut streams = JoinSet::new();
-        // What the engine of this host refuses, it says itself.
-        let begin = head.parameter("since").unwrap_or_else(|| "1".to_owned());
-        let check = head.with_parameter("until", &begin);
+        // This host's engine validates the request, with an end that does not make it wait.
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        let end = head.parameter("until").filter(|until| !until.is_empty());
+        let end = end.filter(|until| !until.parse::<f64>().is_ok_and(|until| until > now));
+        let end = end.or_else(|| head.parameter("since"));
+        let check = head.with_parameter("until", end.as_deref().unwrap_or("1"));
         match self
             .engines
             .get(&self.identity.id, &check, super::RESPONSE_TIMEOUT)

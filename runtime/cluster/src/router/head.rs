@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
@@ -17,6 +17,14 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 const MAX_HEADERS: usize = 100;
 /// The longest body that is looked into.
 const MAX_BODY_BYTES: usize = 4 << 20;
+/// Small clients write JSON into a target without escaping it. The engines accept that, and `http::Uri` does not.
+const UNESCAPED: &AsciiSet = &CONTROLS
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'`')
+    .add(b'{')
+    .add(b'}');
 
 /// A request of which the head was read.
 #[derive(Debug, Clone)]
@@ -104,7 +112,7 @@ impl Head {
         }
         Ok(Some(Head {
             method: request.method.unwrap_or_default().to_owned(),
-            target: request.path.unwrap_or_default().to_owned(),
+            target: utf8_percent_encode(request.path.unwrap_or_default(), UNESCAPED).to_string(),
             headers,
             rest,
             is_reusable: false,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::moves::MAX_MOVES;
 use super::round::Round;
 use crate::choice::Check;
-use crate::documents::{Order, Plan};
+use crate::documents::{Order, Plan, RunState};
 use crate::group::{Group, Member};
 use crate::keys;
 use crate::state::Stored;
@@ -98,7 +98,8 @@ impl<'a> Round<'a, '_> {
                 .members
                 .iter()
                 .any(|member| member.request.service == *service);
-            let has_left = placement.index > since
+            // An unhealthy replica may recover, so it counts until then. One that has exited counts for one command.
+            let has_left = (placement.index > since || other.run_state() == RunState::Running)
                 && placement.host != group.home()
                 && other.plan.as_ref()?.from == group.home();
             let trouble = other.trouble().filter(|_| is_replica && has_left)?;

@@ -40,7 +40,9 @@ impl<'a, 't> Round<'a, 't> {
         let on_the_way = state.containers.values().filter(|one| {
             let is_under_way =
                 one.is_handing_over() || one.failed().is_none() && (!one.is_settled() || one.is_arriving());
-            is_under_way && one.host().is_some_and(|host| state.is_ready(host))
+            // A host whose process restarts keeps its containers, and reports their health when it is back.
+            let is_awaited = |host| state.is_ready(host) || one.is_arriving() && !state.is_lost(host);
+            is_under_way && one.host().is_some_and(is_awaited)
         });
         let sources = on_the_way.filter_map(|one| Some(one.plan.as_ref()?.from.as_str()));
         let resuming = state

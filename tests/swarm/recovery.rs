@@ -1,0 +1,98 @@
+//! The procedures under "Recovery" in `docs/CLUSTER.md`, with three members and a gateway.
+
+use std::collections::BTreeSet;
+
+use berth_harness::{Hosts, until};
+
+use crate::{
+    PATIENCE, cluster, door, expect_key, expect_why, host_of, keys, listed, put, running_on, sleeper,
+};
+
+/// Runs a container on a host, and returns its process id.
+fn run_on(hosts: &Hosts, at: u8, name: &str) -> String {
+    sleeper(&door(hosts, at), name, &format!("-e constraint:node==host{at}")).ok();
+    pid(hosts, at, name)
+}
+
+fn pid(hosts: &Hosts, at: u8, name: &str) -> String {
+    hosts.docker(at)[0].ok(&["inspect", "-f", "{{.State.Pid}}", name])
+}
+
+/// Waits until the gateway lists so many hosts, all of them ready.
+fn expect_ready(hosts: &Hosts, count: usize) {
+    until(&format!("{count} ready hosts"), PATIENCE, || {
+        let rows = listed(hosts, 3);
+        (rows.len() == count && rows.iter().all(|row| row["silent"].is_null())).then_some(())
+    });
+}
+
+#[test]
+fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
+    let mut hosts = cluster(4);
+    let old = run_on(&hosts, 3, "old");
+    run_on(&hosts, 1, "gone");
+    put(&hosts, 0, "key", "before");
+    let backup = hosts.path(0, "backup").display().to_string();
+    hosts.berth(0, &["backup", &backup]).ok();
+    put(&hosts, 0, "key", "after");
+    expect_key(&hosts, 3, "key", "after");
+    let new = run_on(&hosts, 2, "new");
+    door(&hosts, 0).ok(&["rm", "-f", "gone"]);
+
+    let members = keys(&hosts, 0, "GET", "/v2/members", "").unwrap();
+    let members = members["members"].as_array().unwrap().iter();
+    let members: Vec<String> = members
+        .map(|member| format!("{}={}", member["name"], member["peerURLs"][0]).replace('"', ""))
+        .collect();
+    for at in 0..3 {
+        assert!(hosts.process(at).stop().success());
+    }
+    for at in 0..3 {
+        let store = hosts.path(at, "data/store");
+        std::fs::rename(&store, hosts.path(at, "data/store.old")).unwrap();
+        let flags = [
+            format!("--data-dir={}", store.display()),
+            format!("--name=host{at}"),
+            format!("--initial-cluster={}", members.join(",")),
+        ];
+        let restored = hosts.berth(at, &["restore", &backup, &flags[0], &flags[1], &flags[2]]);
+        assert!(
+            restored.ok().ends_with("start berth on all of them"),
+            "{restored:?}"
+        );
+    }
+    (0..3).for_each(|at| hosts.begin(at, &format!("host{at}")));
+
+    (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));
+    put(&hosts, 3, "later", "yes");
+    expect_ready(&hosts, 4);
+    expect_why(&hosts, 3, "new", "placed on host2");
+    let names = door(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
+    assert_eq!(BTreeSet::from_iter(names.lines()), ["new", "old"].into());
+    assert_eq!((pid(&hosts, 3, "old"), pid(&hosts, 2, "new")), (old, new));
+    assert!(running_on(&hosts, 1).is_empty());
+    run_on(&hosts, 0, "later");
+}
+
+#[test]
+fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
+    let mut hosts = cluster(4);
+    let kept = run_on(&hosts, 3, "kept");
+    put(&hosts, 0, "key", "before");
+    expect_key(&hosts, 2, "key", "before");
+    hosts.power_off(0);
+    hosts.power_off(1);
+
+    assert!(hosts.process(2).stop().success());
+    hosts.begin_with(2, "host2", &["--force-new-cluster"]);
+    assert!(hosts.process(2).stop().success());
+    hosts.begin(2, "host2");
+    hosts.berth(2, &["hosts", "rm", "--force", "host0", "host1"]).ok();
+
+    expect_ready(&hosts, 2);
+    put(&hosts, 3, "later", "yes");
+    expect_key(&hosts, 3, "key", "before");
+    assert_eq!(host_of(&door(&hosts, 2), "kept"), 3);
+    assert_eq!(pid(&hosts, 3, "kept"), kept);
+    run_on(&hosts, 3, "later");
+}
