@@ -12,7 +12,7 @@ const SUITES: &str = "archive:: build_contexts:: commit:: exec:: health:: logs::
     stats:: transcript:: volumes:: websocket::";
 
 /// These are in every run.
-const SAMPLE: &str = "old_api::targets_as_small_clients_write_them images::events_of_the_past";
+const SAMPLE: &str = "old_api::targets_as_small_clients_write_them exec::exit_codes_and_messages_of_exec";
 
 /// Tests that do not apply, for a reason that `docs/COMPATIBILITY.md` gives.
 const EXCEPTIONS: [&str; 10] = [

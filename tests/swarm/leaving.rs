@@ -2,7 +2,9 @@
 
 use berth_harness::{Hosts, request_unix, until};
 
-use crate::{PATIENCE, cluster, door, expect_key, expect_lost, listed, put, sleeper};
+use crate::{
+    PATIENCE, cluster, door, expect_key, expect_lost, expect_why, listed, only_on, put, running_on, sleeper,
+};
 
 fn join(hosts: &Hosts, at: u8, cluster: u8) {
     let line = hosts.berth(cluster, &["up"]).ok().to_owned();
@@ -26,7 +28,7 @@ fn a_host_that_has_not_synced_does_not_take_itself_for_the_last_one() {
     until("the three other hosts", PATIENCE, || {
         (listed(&hosts, 0).len() == 3).then_some(())
     });
-    crate::expect_why(&hosts, 0, "web", "placed on host1");
+    expect_why(&hosts, 0, "web", "placed on host1");
 }
 
 #[test]
@@ -94,4 +96,20 @@ fn a_live_host_is_removed_only_by_force() {
         assert_eq!(remove(query), 400, "{query}");
     }
     assert_eq!(remove("?force=True"), 200);
+}
+
+#[test]
+fn a_forced_leave_during_a_move_still_notifies_the_others() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    // It ignores its stop signal, so the move takes five seconds.
+    let slow = "run -d --name slow --restart always --stop-timeout 5 app sleep 10000";
+    only_on(&hosts, 1, || docker.ok(&slow.split(' ').collect::<Vec<_>>()));
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    expect_why(&hosts, 0, "slow", "placed on host0");
+    hosts.berth(1, &["leave", "--force"]).ok();
+    until("one host with the container", PATIENCE, || {
+        (listed(&hosts, 0).len() == 1 && running_on(&hosts, 0) == ["slow"]).then_some(())
+    });
+    assert!(running_on(&hosts, 1).is_empty());
 }

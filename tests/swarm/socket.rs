@@ -130,3 +130,11 @@ fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
             .then_some(())
     });
 }
+
+#[test]
+fn a_range_of_events_that_ends_before_it_begins_is_refused() {
+    let hosts = cluster(1);
+    door(&hosts, 0)
+        .run(&["events", "--since", "1h", "--until", "2h"])
+        .refused("cannot be after `until` time");
+}

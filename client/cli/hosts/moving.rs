@@ -114,6 +114,8 @@ async fn follow_drain(
                 None if row.host != name && row.is_settled => {
                     print_line(&format!("{} moved to {}{}", row.name, row.host, left_data(row)))?;
                 }
+                // The caller reports it.
+                None if row.waits.contains(" tries again: ") => {}
                 None => {
                     progress.report(row);
                     open.insert(id, progress);

@@ -50,13 +50,9 @@ impl Interrupted {
         }
     }
 
-    /// The file is written once for all containers that start together.
     fn remove(&self, id: &str) {
-        let was_last = {
-            let mut ids = self.ids();
-            ids.remove(id) && ids.is_empty()
-        };
-        if was_last {
+        let was_listed = self.ids().remove(id);
+        if was_listed {
             self.save([]);
         }
     }

@@ -17,6 +17,7 @@ const PREFETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const FAILURE_TTL: Duration = Duration::from_secs(20);
 /// A slow failure counts longer, so that all hosts of a cluster have tried before the first one is asked again.
 const FAILURE_TTL_FACTOR: u32 = 100;
+const MAX_FAILURE_TTL: Duration = Duration::from_secs(600);
 
 /// Whether the engine of this host has an image of this id or name.
 async fn is_here(agent: &AgentState, image: &str) -> Result<bool, ClusterError> {
@@ -64,7 +65,7 @@ pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Cont
         return;
     };
     tracing::debug!(image = image.name, reason = %error, "cannot fetch the image in advance");
-    let expires = Instant::now() + FAILURE_TTL + started.elapsed() * FAILURE_TTL_FACTOR;
+    let expires = Instant::now() + MAX_FAILURE_TTL.min(FAILURE_TTL + started.elapsed() * FAILURE_TTL_FACTOR);
     agent
         .fetching
         .failures

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::keys::of as key;
-use berth_scheduler::{Container, ContainerState};
+use berth_scheduler::{Container, ContainerState, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
@@ -21,6 +21,8 @@ use crate::state::view::Confirmed;
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a forced leave waits for a planned move; a container has ten seconds to stop.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The store's limit on the conditions and writes of one transaction.
 const MAX_WRITES: usize = 100;
 
@@ -65,7 +67,7 @@ impl Cluster {
     pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
         let _changing = self.changing.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
-        let was_last = match self.deregister(&joined).await {
+        let was_last = match self.deregister(&joined, force).await {
             Ok(was_last) => was_last,
             Err(error) if force => {
                 tracing::warn!(
@@ -105,8 +107,8 @@ impl Cluster {
         )
     }
 
-    /// Removes this host from the cluster's store; true if it was the last one.
-    async fn deregister(&self, joined: &Arc<Joined>) -> Result<bool, ClusterError> {
+    /// Removes this host from the cluster's store; true if it was the last one. With `force` a move only delays that.
+    async fn deregister(&self, joined: &Arc<Joined>, force: bool) -> Result<bool, ClusterError> {
         let no_majority = |error: SdkError| {
             ClusterError::unavailable(format!(
                 "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
@@ -126,7 +128,14 @@ impl Cluster {
         {
             return Ok(false);
         }
-        check_no_move(&state, &own.id)?;
+        if !force {
+            check_no_move(&state, &own.id)?;
+        } else if check_no_move(&state, &own.id).is_err() {
+            joined
+                .store
+                .until(MOVE_TIMEOUT, |view| check_no_move(view, &own.id).ok())
+                .await;
+        }
         let is_last = state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_last {
             check_remaining_members(&state, &own.id)?;
@@ -136,30 +145,18 @@ impl Cluster {
             self.become_gateway(joined).await?;
         }
         self.stop_agents().await;
+        // A move may have begun while the member was removed.
+        if !force && let Err(error) = check_no_move(&joined.store.snapshot(), &own.id) {
+            self.restart_agents(joined);
+            return Err(error);
+        }
         // While this host has its lease, no other host starts them.
         if let Err(error) = joined.remove_foreign_containers().await {
             tracing::warn!(reason = %error, "a container of another host is still here");
         }
-        let deleted = if is_last {
-            let transaction = Transaction {
-                conditions: vec![state.no_host_joined()],
-                writes: vec![delete_tree(DIRECTORY.to_owned())],
-            };
-            joined.store.client.transaction(&transaction).await.map(drop)
-        } else {
-            // Its containers become its own: otherwise they would keep running here, and be started elsewhere too.
-            retry(|| {
-                delete_host(&joined.store.client, &own.id, |id| {
-                    joined.agent.records.get(id).is_some()
-                })
-            })
-            .await
-        };
+        let deleted = joined.delete_records(&state, is_last).await;
         let Err(error) = deleted else { return Ok(is_last) };
-        let agents = self.start_agents(joined);
-        if let Some(running) = self.running().as_mut() {
-            running.agents = agents;
-        }
+        self.restart_agents(joined);
         Err(if is_last && is_conflict(&error) {
             ClusterError::unavailable(
                 "the host stays in its cluster, which another host has just joined: try again",
@@ -176,9 +173,30 @@ impl Cluster {
             ))
         })
     }
+
+    fn restart_agents(&self, joined: &Arc<Joined>) {
+        let agents = self.start_agents(joined);
+        if let Some(running) = self.running().as_mut() {
+            running.agents = agents;
+        }
+    }
 }
 
 impl Joined {
+    /// Deletes this host's records; the last host deletes those of the whole cluster.
+    async fn delete_records(&self, state: &Confirmed, is_last: bool) -> Result<(), SdkError> {
+        if is_last {
+            let transaction = Transaction {
+                conditions: vec![state.no_host_joined()],
+                writes: vec![delete_tree(DIRECTORY.to_owned())],
+            };
+            return self.store.client.transaction(&transaction).await.map(drop);
+        }
+        // Its containers become its own: otherwise they would keep running here, and be started elsewhere too.
+        let keeps = |id: &str| self.agent.records.get(id).is_some();
+        retry(|| delete_host(&self.store.client, &self.identity.id, keeps)).await
+    }
+
     /// A duplicate's containers are its original's, and a staged one is still another host's. Here they would run a second time.
     async fn remove_foreign_containers(&self) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
@@ -201,12 +219,10 @@ impl Joined {
 }
 
 /// In the middle of a planned move a container may be stopped on one host and not yet started on the other.
-fn check_no_move(state: &Confirmed, own: &str) -> Result<(), ClusterError> {
+fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
     let is_moving = |one: &&Container| {
-        matches!(
-            one.state(),
-            ContainerState::HandingOver | ContainerState::Resuming
-        ) && [one.host(), one.holder()].contains(&Some(own))
+        let is_resuming = one.state() == ContainerState::Resuming && one.failed().is_none();
+        (one.is_handing_over() || is_resuming) && [one.host(), one.holder()].contains(&Some(own))
     };
     state.containers.values().find(is_moving).map_or(Ok(()), |one| {
         let name = one.name();
