@@ -3,7 +3,8 @@
 use berth_harness::{Hosts, request_unix, until};
 
 use crate::{
-    PATIENCE, cluster, door, expect_key, expect_lost, expect_why, listed, only_on, put, running_on, sleeper,
+    PATIENCE, cluster, door, expect_key, expect_listed, expect_lost, expect_why, keys, listed, only_on, put,
+    running_on, sleeper,
 };
 
 fn join(hosts: &Hosts, at: u8, cluster: u8) {
@@ -112,4 +113,34 @@ fn a_forced_leave_during_a_move_still_notifies_the_others() {
         (listed(&hosts, 0).len() == 1 && running_on(&hosts, 0) == ["slow"]).then_some(())
     });
     assert!(running_on(&hosts, 1).is_empty());
+}
+
+#[test]
+fn all_hosts_leave_at_once_and_the_last_one_keeps_the_keys() {
+    let hosts = cluster(3);
+    put(&hosts, 0, "kept", "yes");
+    let left = std::thread::scope(|scope| {
+        let hosts = &hosts;
+        let leaving = [0, 1, 2].map(|at| scope.spawn(move || hosts.berth(at, &["leave"])));
+        leaving.map(|thread| thread.join().unwrap())
+    });
+    for (at, left) in (0..).zip(left) {
+        assert!(!left.stderr.contains("Internal Server Error"), "{left:?}");
+        if left.code != 0 {
+            hosts.berth(at, &["leave"]).ok();
+        }
+    }
+    assert!((0..3).any(|at| keys(&hosts, at, "GET", "/v2/keys/kept", "").is_some()));
+}
+
+#[test]
+fn a_new_host_at_the_address_of_a_silent_one_does_not_answer_for_it() {
+    let mut hosts = cluster(4);
+    assert!(hosts.process(3).stop().success());
+    std::fs::remove_dir_all(hosts.path(3, "data/cluster")).unwrap();
+    hosts.begin(3, "host3");
+    join(&hosts, 3, 0);
+    sleeper(&hosts.docker(3)[0], "own", "").ok();
+    let names = expect_listed(&door(&hosts, 0), &["--format", "{{.Names}}"], &["own"]);
+    assert_eq!(names, "own");
 }

@@ -186,6 +186,7 @@ impl Progress {
 pub(super) async fn rebalance(global: &Global, args: &RebalanceArgs) -> Outcome {
     let engine = client(global)?;
     let moves = engine.moves().await?;
+    let rows = engine.placements(None).await?;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&moves)?)?;
     } else if moves.is_empty() {
@@ -202,7 +203,10 @@ pub(super) async fn rebalance(global: &Global, args: &RebalanceArgs) -> Outcome 
         return Ok(0);
     }
     for one in &moves {
-        if !carry_out(&engine, one).await? {
+        // A container may be renamed while it waits for its turn.
+        let members = rows.iter().filter(|row| one.names.contains(&row.name));
+        let ids: Vec<&String> = members.map(|row| &row.id).chain([&one.id]).collect();
+        if !carry_out(&engine, one, &ids).await? {
             return Ok(FAILED);
         }
     }
@@ -210,12 +214,12 @@ pub(super) async fn rebalance(global: &Global, args: &RebalanceArgs) -> Outcome 
 }
 
 /// Orders a move and waits for its end; false if the containers stay.
-async fn carry_out(engine: &EngineClient, wanted: &MoveRow) -> Result<bool, Failure> {
+async fn carry_out(engine: &EngineClient, wanted: &MoveRow, ids: &[&String]) -> Result<bool, Failure> {
     engine.order_move(wanted).await?;
     let (names, mut progress) = (wanted.names.join(", "), Progress::default());
     loop {
         let mut rows = engine.placements(None).await?;
-        rows.retain(|row| wanted.names.contains(&row.name));
+        rows.retain(|row| ids.contains(&&row.id));
         match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
             Ok(row) => progress.report(row),
             Err(Some(row)) if row.host == wanted.from => {

@@ -81,8 +81,7 @@ async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), addre
     let Ok(stream) = transport.call(&host_port(address, port), Purpose::Joining).await else {
         return false;
     };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    if certificate.and_then(berth_tls::common_name).as_deref() != Some(id) {
+    if !crate::transport::tls::is_host(&stream, id) {
         return false;
     }
     match post_json::<bool>(

@@ -119,9 +119,8 @@ impl Cluster {
         if joined.identity.is_duplicate() {
             return Ok(false);
         }
-        let state = retry(|| Confirmed::read(&joined.store.client))
-            .await
-            .map_err(no_majority)?;
+        let read = || retry(|| Confirmed::read(&joined.store.client));
+        let mut state = read().await.map_err(no_majority)?;
         let own = joined.identity.own();
         if let Some(recorded) = state.hosts.get(&own.id)
             && joined.has_original_at(&recorded.address).await
@@ -136,14 +135,17 @@ impl Cluster {
                 .until(MOVE_TIMEOUT, |view| check_no_move(view, &own.id).ok())
                 .await;
         }
-        let is_last = state.hosts.keys().all(|id| *id == own.id);
-        if own.is_member && !is_last {
+        let is_alone = |state: &Confirmed| state.hosts.keys().all(|id| *id == own.id);
+        if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            self.remove_member(joined, &own.name).await.map_err(|error| {
-                ClusterError::unavailable(format!("the host stays in its cluster: {error}"))
-            })?;
-            self.become_gateway(joined).await?;
+            if let Err(error) = self.remove_member(joined, &own.name).await {
+                let stays = || ClusterError::unavailable(format!("the host stays in its cluster: {error}"));
+                state = read().await.ok().filter(is_alone).ok_or_else(stays)?;
+            } else {
+                self.become_gateway(joined).await?;
+            }
         }
+        let is_last = is_alone(&state);
         self.stop_agents().await;
         // A move may have begun while the member was removed.
         if !force && let Err(error) = check_no_move(&joined.store.snapshot(), &own.id) {
@@ -157,21 +159,24 @@ impl Cluster {
         let deleted = joined.delete_records(&state, is_last).await;
         let Err(error) = deleted else { return Ok(is_last) };
         self.restart_agents(joined);
-        Err(if is_last && is_conflict(&error) {
-            ClusterError::unavailable(
+        Err(self.unconfirmed_leave(&error, is_last))
+    }
+
+    fn unconfirmed_leave(&self, error: &SdkError, is_last: bool) -> ClusterError {
+        if is_last && is_conflict(error) {
+            return ClusterError::unavailable(
                 "the host stays in its cluster, which another host has just joined: try again",
-            )
-        } else {
-            let kept = self.half.take_set_aside().into_iter();
-            let kept: String = kept
-                .map(|path| format!(" Its member's data is kept in {}.", path.display()))
-                .collect();
-            ClusterError::unavailable(format!(
-                "the store has not confirmed that this host has left: {}.{kept} If berth hosts on another host still lists it, \
-                 repeat the command; otherwise: berth leave --force",
-                error.chain()
-            ))
-        })
+            );
+        }
+        let kept = self.half.take_set_aside().into_iter();
+        let kept: String = kept
+            .map(|path| format!(" Its member's data is kept in {}.", path.display()))
+            .collect();
+        ClusterError::unavailable(format!(
+            "the store has not confirmed that this host has left: {}.{kept} If berth hosts on another host still lists it, \
+             repeat the command; otherwise: berth leave --force",
+            error.chain()
+        ))
     }
 
     fn restart_agents(&self, joined: &Arc<Joined>) {

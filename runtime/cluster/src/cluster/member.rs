@@ -247,7 +247,10 @@ impl Cluster {
             };
             match removing.await {
                 Ok(()) => break Ok(()),
-                Err(error) if begun.elapsed() > LEAVING => break Err(failed(error)),
+                // The other hosts may have left meanwhile, and the only member cannot be removed.
+                Err(error) if begun.elapsed() > LEAVING || joined.store.snapshot().hosts.len() == 1 => {
+                    break Err(failed(error));
+                }
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
         };

@@ -188,8 +188,13 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
                 old.name, old.address
             )));
         }
+        // An interrupted join of the same machine has left a host that never reported anything.
+        let ghost = state.hosts.values().find(|old| {
+            let has_lived = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
+            old.id != asked.id && (&old.address, old.port) == (&asked.address, asked.port) && !has_lived
+        });
         let document = HostDocument {
-            name: free_name(&state, &asked.id, &asked.name),
+            name: free_name(&state, ghost.map_or(&asked.id, |ghost| &ghost.id), &asked.name),
             since: now(),
             is_member: false,
             ..asked.clone()
@@ -200,13 +205,16 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
             ..Condition::default()
         };
         let text = serde_json::to_string(&document).unwrap_or_default();
-        let transaction = Transaction {
+        let mut transaction = Transaction {
             conditions: vec![state.no_host_joined(), still_here],
             writes: vec![
                 Write::set(key("hosts", &document.id), text),
                 Write::set(membership(), &document.id),
             ],
         };
+        transaction
+            .writes
+            .extend(ghost.map(|ghost| Write::delete(key("hosts", &ghost.id))));
         let written = match host.store.transaction(&transaction).await {
             Err(error) if error.knows_no_transactions() => write_host(host.store, &document, true).await,
             written => written.map(drop),

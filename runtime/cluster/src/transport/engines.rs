@@ -122,6 +122,12 @@ impl Engines {
             // It has its lease, and may only be busy.
             called = self.transport.call(&endpoint, Purpose::Engine).await;
         }
+        if called
+            .as_ref()
+            .is_ok_and(|stream| !super::tls::is_host(stream, id))
+        {
+            called = Err(std::io::Error::other("another host has its address"));
+        }
         let is_unreachable = called.is_err() && self.view.borrow().is_ready(id);
         self.unreachable.send_if_modified(|hosts| {
             if is_unreachable {

@@ -242,6 +242,12 @@ pub(crate) fn fingerprint(folder: &Folder) -> Result<[u8; 32], ClusterError> {
     first.ok_or_else(|| ClusterError::unavailable("the cluster has no authority"))
 }
 
+/// Whether the other end of a connection is this host. Another one may have taken its address.
+pub(crate) fn is_host(stream: &TlsStream<TcpStream>, id: &str) -> bool {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    certificate.and_then(berth_tls::common_name).as_deref() == Some(id)
+}
+
 /// Whether a certificate holds now; how long it still does.
 pub(crate) fn holds_for(certificate: &CertificateDer<'_>) -> Option<Duration> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
