@@ -255,6 +255,11 @@ impl Cluster {
             urls.retain(|url| !said.contains(url));
             urls.splice(..0, said.iter().cloned());
         }
+        // This member has the other one's address, so they have swapped, perhaps with a third. Neither can call the other to say so.
+        if self.members_move && urls.first().is_some_and(|url| self.own.peer_urls.contains(url)) {
+            let others = roster.members.values().filter(|member| member.id != id);
+            urls.extend(others.flat_map(|member| member.peer_urls.iter().cloned()));
+        }
         urls
     }
 

@@ -176,6 +176,26 @@ fn members_that_may_move_are_called_where_they_say() {
 }
 
 #[test]
+fn a_member_whose_address_this_one_has_is_also_called_at_the_old_address_of_this_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = Arc::into_inner(cluster(&dir))
+        .expect("nobody else has it")
+        .with_moves(true);
+    let (old, new) = ("http://127.0.0.1:21", "http://127.0.0.1:22");
+    cluster.own.peer_urls = vec![new.to_owned()];
+    let mut roster = Roster::founding(&[1, 2]);
+    for (id, name, url) in [(1, "a", old), (2, "b", new)] {
+        let recorded = Member {
+            peer_urls: vec![url.to_owned()],
+            ..member(id, name, &[])
+        };
+        roster.members.insert(id, recorded);
+    }
+    cluster.roster.store(Arc::new(roster));
+    assert_eq!(cluster.peer_urls(2), [new, old]);
+}
+
+#[test]
 fn what_cannot_be_sent_is_dropped_and_told_once_a_tick() {
     let dir = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
