@@ -134,7 +134,7 @@ fn all_hosts_leave_at_once_and_the_last_one_keeps_the_keys() {
 }
 
 #[test]
-fn a_new_host_at_the_address_of_a_silent_one_does_not_answer_for_it() {
+fn a_new_host_at_the_address_of_a_silent_one_does_not_respond_for_it() {
     let mut hosts = cluster(4);
     assert!(hosts.process(3).stop().success());
     std::fs::remove_dir_all(hosts.path(3, "data/cluster")).unwrap();

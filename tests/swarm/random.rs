@@ -1,4 +1,4 @@
-//! Users and faults in an order that a seed gives, on real processes. The oracle knows only what the users were told.
+//! Users and faults in an order that a seed gives, on real processes. The oracle knows only the responses that users received.
 //!
 //! `BERTH_FAULT_SEED` repeats a run, as far as timing allows. `BERTH_RANDOM_BINARY` tests another build.
 
@@ -199,11 +199,11 @@ fn play_from(fixed: u64) {
 }
 
 #[test]
-fn users_get_what_they_were_told_with_the_first_seed() {
+fn acknowledged_commands_hold_with_the_first_seed() {
     play_from(1);
 }
 
 #[test]
-fn users_get_what_they_were_told_with_the_second_seed() {
+fn acknowledged_commands_hold_with_the_second_seed() {
     play_from(2);
 }

@@ -68,7 +68,7 @@ impl Hosts {
     pub fn leave_free(&self, at: u8, mebibytes: u64) {
         let disk = self.path(at, "data");
         let usage = statvfs(&disk).unwrap();
-        // A page or two more than is used: the host goes on writing, and a tmpfs refuses a size below its content.
+        // A page or two more than is used: the host keeps writing, and a tmpfs refuses a size below its content.
         let bytes = (usage.blocks() - usage.blocks_free() + 16) * usage.block_size() + (mebibytes << 20);
         let options = format!("size={bytes}");
         match mount(

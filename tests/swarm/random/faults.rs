@@ -13,7 +13,7 @@ impl World {
     pub(super) fn fault(&mut self) {
         let at = self.random.u8(..self.count);
         if self.powered_off.contains(&at) {
-            return self.mend(at);
+            return self.recover(at);
         }
         match self.random.u8(..100) {
             0..20 => self.power_off(at),
@@ -54,7 +54,7 @@ impl World {
                     &format!("iptables -A INPUT -i eth0 -s 192.0.2.{from} -j DROP"),
                 );
             }
-            _ => (0..self.count).for_each(|at| self.mend(at)),
+            _ => (0..self.count).for_each(|at| self.recover(at)),
         }
     }
 
@@ -80,8 +80,8 @@ impl World {
         self.powered_off.insert(at);
     }
 
-    fn mend(&mut self, at: u8) {
-        self.log(&format!("host{at} is mended"));
+    fn recover(&mut self, at: u8) {
+        self.log(&format!("host{at} recovers"));
         shell(&self.hosts, at, "iptables -F INPUT; iptables -F OUTPUT");
         self.hosts.leave_free(at, 4_096);
         if self.powered_off.remove(&at) {
@@ -96,7 +96,7 @@ impl World {
 
     /// Ends all faults, and brings the hosts that have left back in, as the error messages tell an operator to.
     pub(super) fn repair(&mut self) {
-        (0..self.count).for_each(|at| self.mend(at));
+        (0..self.count).for_each(|at| self.recover(at));
         let through = self.usable()[0];
         until("a majority", 2 * PATIENCE, || {
             (self.query(through, OWN, &["set", "repaired", "yes"]).code == 0).then_some(())

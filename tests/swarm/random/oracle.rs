@@ -1,4 +1,4 @@
-//! What has to hold, by what users were told and by the processes that really run.
+//! What has to hold, by the responses that users received and by the processes that really run.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

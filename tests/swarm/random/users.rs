@@ -97,7 +97,7 @@ impl World {
         );
     }
 
-    /// The drain goes on beside the next commands.
+    /// The drain continues during the next commands.
     fn drain(&mut self, at: u8) {
         let availability = if self.random.bool() { "drain" } else { "active" };
         let target = format!("/berth/hosts/host{}", self.random.u8(..self.count));

@@ -179,7 +179,7 @@ fn members_that_may_move_are_called_where_they_say() {
 fn a_member_whose_address_this_one_has_is_also_called_at_the_old_address_of_this_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Arc::into_inner(cluster(&dir))
-        .expect("nobody else has it")
+        .expect("the only reference")
         .with_moves(true);
     let (old, new) = ("http://127.0.0.1:21", "http://127.0.0.1:22");
     cluster.own.peer_urls = vec![new.to_owned()];
