@@ -3,6 +3,7 @@
 pub(crate) mod ambassador;
 pub(crate) mod announcing;
 pub(crate) mod backup;
+mod cleanup;
 pub(crate) mod config;
 pub(crate) mod dns;
 pub(crate) mod etcd;

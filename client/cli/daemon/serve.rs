@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use berth_docker_api::{ApiConfig, Daemon};
-use berth_engine::{EngineConfig, Services, ShutdownMode};
+use berth_engine::{EngineConfig, Services, ShutdownMode, StartGate};
 use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig, TlsSettings};
 use berth_sdk::EtcdClient;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -50,7 +50,17 @@ pub(crate) async fn dev(global: &Global, args: DevArgs) -> anyhow::Result<()> {
     };
     let data_dir = args.data_dir.join("engine");
     let store = Some((host.client.clone(), Some(&host)));
-    let engine = match start_engine(&mut shutdown, api, flags, &data_dir, store, &dns).await {
+    let engine = match start_engine(
+        &mut shutdown,
+        api,
+        flags,
+        &data_dir,
+        store,
+        &dns,
+        Some(host.gate()),
+    )
+    .await
+    {
         Ok(engine) => engine,
         Err(error) => {
             shutdown.during(host.end()).await;
@@ -136,7 +146,17 @@ pub(crate) async fn engine(global: &Global, args: EngineArgs) -> anyhow::Result<
     }
     let api = config::api(global, &args.engine)?;
     let store = store.map(|store| (store, None));
-    let half = start_engine(&mut shutdown, api, &args.engine, &args.data_dir, store, &dns).await?;
+    let gate = super::cleanup::gate(&args);
+    let half = start_engine(
+        &mut shutdown,
+        api,
+        &args.engine,
+        &args.data_dir,
+        store,
+        &dns,
+        gate,
+    )
+    .await?;
     notify::ready();
     let lost = half.until_end(&mut shutdown).await;
     let ending = async { half.end(stops_containers(&args.engine).await?).await };
@@ -260,6 +280,7 @@ async fn start_engine(
     data_dir: &Path,
     store: Option<(EtcdClient, Option<&HostStore>)>,
     dns: &DnsServer,
+    gate: Option<Arc<dyn StartGate>>,
 ) -> anyhow::Result<EngineHalf> {
     inodes::watch(data_dir);
     let links = store
@@ -270,7 +291,7 @@ async fn start_engine(
     let host = store.as_ref().and_then(|(_, host)| *host);
     let cluster = host.and_then(HostStore::advertised);
     let config = EngineConfig {
-        gate: host.map(HostStore::gate),
+        gate,
         names: dns.names(),
         services,
         ..config::engine(flags, data_dir)?

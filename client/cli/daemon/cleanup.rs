@@ -1,0 +1,43 @@
+//! `berth engine --stop-containers --until-stdin-ends < /dev/null` only cleans up after an earlier engine. It must not start
+//! containers for their restart policy: it knows no cluster, and they may run on another host by now.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_engine::{StartGate, Verdict};
+use tokio::sync::watch;
+
+use crate::args::EngineArgs;
+
+/// The gate of an engine that only cleans up; none for any other engine.
+pub(super) fn gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
+    let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
+    let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));
+    (args.engine.stop_containers && args.until_stdin_ends && has_no_input)
+        .then(|| Arc::new(Closed::default()) as _)
+}
+
+#[derive(Debug, Default)]
+struct Closed(watch::Sender<BTreeMap<String, Duration>>);
+
+impl StartGate for Closed {
+    fn hold(&self, _: &str) -> Option<Verdict> {
+        Some(Box::pin(std::future::ready(false)))
+    }
+
+    fn resumes(&self, _: &str, _: bool, _: bool) -> bool {
+        false
+    }
+
+    fn passed(&self, _: &str) {}
+
+    fn deadline(&self, _: &str) -> Option<Duration> {
+        None
+    }
+
+    fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+        self.0.subscribe()
+    }
+}
