@@ -32,31 +32,33 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     run_on_last(
         &docker,
         3,
-        &["removed", "stopped", "updated", "renamed"],
+        &["removed", "stopped", "killed", "updated", "renamed"],
         "--stop-signal KILL",
     );
     expect_why(&hosts, 0, "renamed", "keeps its image ready");
     // The engine of host2 is still reached, and its reports reach no majority.
     let cut = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
     shell(&hosts, 2, cut);
-    let stop = std::thread::scope(|scope| {
+    let (stop, kill) = std::thread::scope(|scope| {
         let run = |line: &'static str| {
             let docker = &docker;
             scope.spawn(move || docker.run(&line.split(' ').collect::<Vec<_>>()))
         };
-        let stop = run("stop stopped");
+        let (stop, kill) = (run("stop stopped"), run("kill killed"));
         let (update, rename) = (run("update --restart no updated"), run("rename renamed other"));
         // The host that is asked records a removal itself.
         docker.ok(&["rm", "-f", "removed"]);
         update.join().unwrap().refused("updated");
         rename.join().unwrap().refused("renamed");
-        stop.join().unwrap()
+        (stop.join().unwrap(), kill.join().unwrap())
     });
     // If the container fails over in time, it is stopped on its new host.
     let mut wanted = vec!["renamed", "updated"];
-    if stop.code != 0 {
-        stop.refused("stopped");
-        wanted.push("stopped");
+    for (command, name) in [(&stop, "stopped"), (&kill, "killed")] {
+        if command.code != 0 {
+            command.refused("stopped");
+            wanted.push(name);
+        }
     }
     let running = until("the others to fail over", PATIENCE, || {
         let running = [running_on(&hosts, 0), running_on(&hosts, 1)].concat();
@@ -68,7 +70,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     });
     assert!(
         running.iter().all(|name| wanted.contains(&name.as_str())),
-        "{running:?} after {stop:?}"
+        "{running:?} after {stop:?} and {kill:?}"
     );
     assert!(!hosts.berth(0, &["why", "removed"]).stdout.contains("is placed"));
 }

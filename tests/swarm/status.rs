@@ -2,7 +2,7 @@
 
 use berth_harness::{Hosts, Process, need_root, until};
 
-use crate::{PATIENCE, berth, cluster, door, expect_lost, listed, registered, sleeper};
+use crate::{PATIENCE, berth, cluster, door, expect_lost, expect_voters, keys, listed, registered, sleeper};
 
 #[test]
 fn a_member_without_a_majority_names_the_silent_hosts_and_lists_its_containers() {
@@ -50,6 +50,24 @@ fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
         (5, 2),
         "{health:?}"
     );
+}
+
+#[test]
+fn a_member_with_a_full_disk_is_unhealthy_on_every_host() {
+    need_root();
+    let hosts = Hosts::start_with_disks(&berth(), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    hosts.leave_free(2, 0);
+    let value = "x".repeat(200_000);
+    for at in [0, 1] {
+        until("one unhealthy member", PATIENCE, || {
+            keys(&hosts, at, "PUT", "/v2/keys/large", &format!("value={value}"));
+            let health = hosts.berth(at, &["cluster-health"]);
+            let is_named = health.stdout.contains("got unhealthy result from host host2");
+            (is_named && health.code == 5 && health.stdout.matches(" is healthy").count() == 2).then_some(())
+        });
+    }
 }
 
 #[test]

@@ -272,6 +272,9 @@ impl Router {
             ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
             ("POST", ["containers", reference, "stop"]) => self.stop(head, reference).await,
+            ("POST", ["containers", reference, "kill"]) if commands::is_sigkill(head) => {
+                self.stop(head, reference).await
+            }
             ("DELETE", ["containers", reference]) => self.remove(head, reference).await,
             (_, ["containers", reference, ..]) => {
                 let (host, id) = self.find_container(reference).await?;

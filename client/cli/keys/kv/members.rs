@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use berth_sdk::{Endpoint, MembersError, SdkError};
-use berth_wire::etcd::{Member, Standing, StandingsBody};
+use berth_sdk::{Endpoint, MembersError, Method, SdkError, key_path};
+use berth_wire::etcd::{Health, Member, Standing, StandingsBody};
 
 use super::{Session, Shape, Style, failures};
 use crate::args::{HealthArgs, MemberCommand};
@@ -230,10 +230,16 @@ async fn look(session: &Session) -> Outcome {
         let shares_urls = members
             .iter()
             .any(|other| other.id != member.id && other.client_urls == member.client_urls);
-        if shares_urls && !member.client_urls.is_empty() && !accepts_peers(member).await {
-            let (id, urls) = (&member.id, member.peer_urls.join(" "));
+        let shares_urls = shares_urls && !member.client_urls.is_empty();
+        let (id, urls) = (&member.id, member.peer_urls.join(" "));
+        if shares_urls && !accepts_peers(member).await {
             print_line(&format!(
                 "member {id} is unreachable: [{urls}] are all unreachable"
+            ))?;
+        } else if shares_urls && is_unhealthy_on_its_host(session, member).await {
+            print_line(&format!(
+                "member {id} is unhealthy: got unhealthy result from host {}",
+                member.name
             ))?;
         } else if examine(session, member, cluster.as_deref()).await? {
             healthy += 1;
@@ -246,6 +252,14 @@ async fn look(session: &Session) -> Outcome {
     };
     print_line(&format!("cluster is {word}"))?;
     Ok(code)
+}
+
+/// Has the local member ask that of another host. Older builds cannot.
+async fn is_unhealthy_on_its_host(session: &Session, member: &Member) -> bool {
+    let path = key_path("/berth/hosts", &format!("{}/health", member.name));
+    let response = session.client().raw(Method::GET, &path, None).await;
+    let health = response.map(|response| serde_json::from_slice::<Health>(&response.body));
+    matches!(health, Ok(Ok(health)) if health.health == "false")
 }
 
 /// Whether a member's process closes an empty connection to one of its peer URLs. The kernel accepts one for a frozen process, too.

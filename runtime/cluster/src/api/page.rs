@@ -1,11 +1,17 @@
-//! What the page for people shows of the hosts.
+//! The routes below `/berth/hosts` at the keys port: what the page shows of the hosts, and the health of their members.
 
 use std::time::Duration;
 
 use berth_wire::docker::FrameDecoder;
+use http::Request;
+use http_body_util::Full;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Joined};
+use crate::state::view::host_port;
+use crate::transport::http::send;
+use crate::transport::tls::Purpose;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -14,9 +20,12 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const LINES: u32 = 500;
 /// Longest wait for them.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for the health of a member, which takes up to a second to check itself.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// All hosts with their containers for an empty path, and the log of a container for `HOST/logs/CONTAINER`.
+    /// All hosts with their containers for an empty path, the log of a container for `HOST/logs/CONTAINER`, and what a
+    /// host's member says at `/health` for `NAME/health`.
     pub async fn page(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
         let joined = self.joined()?;
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
@@ -46,9 +55,27 @@ impl Cluster {
                 let response = joined.engines.get(host, &target, LOGS_TIMEOUT).await.ok()?;
                 (is_id && response.status.is_success()).then(|| (TEXT, plain(&response.body)))
             }
+            [name, "health"] => {
+                let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await.ok()??;
+                Some((
+                    JSON,
+                    json!({ "health": health.to_string() }).to_string().into_bytes(),
+                ))
+            }
             _ => None,
         }
     }
+}
+
+/// Whether the member on a host is healthy; none if it does not respond. Its own client port is on loopback.
+async fn is_healthy(joined: &Joined, name: &str) -> Option<bool> {
+    let view = joined.store.snapshot();
+    let host = view.hosts.values().find(|host| host.name == name)?;
+    let address = host_port(&host.address, host.port);
+    let stream = joined.transport.call(&address, Purpose::Store).await.ok()?;
+    let request = Request::get("/health").body(Full::default()).ok()?;
+    let response = send(stream, request, HEALTH_TIMEOUT).await.ok()?;
+    Some(response.status.is_success())
 }
 
 /// A log without the frames that tell its two streams apart; that of a terminal has none.

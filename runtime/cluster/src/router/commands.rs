@@ -1,4 +1,4 @@
-//! `stop`, `rm` and `update` of placed containers. They succeed only once the store has recorded them, so that no move undoes them
+//! `stop`, `kill`, `rm` and `update` of placed containers. They succeed only once the store has recorded them, so that no move undoes them
 //! and the client's next container finds the name, the ports and the memory free.
 
 use std::sync::Arc;
@@ -28,6 +28,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 fn respond(response: &BufferedResponse) -> Route {
     Route::Respond(response.status, response.document().unwrap_or_default())
+}
+
+/// Whether a `kill` request ends its container for certain. Other signals are only delivered.
+pub(super) fn is_sigkill(head: &Head) -> bool {
+    let signal = head.parameter("signal").unwrap_or_default().to_ascii_uppercase();
+    matches!(signal.as_str(), "" | "9" | "KILL" | "SIGKILL")
 }
 
 impl Router {
@@ -89,9 +95,12 @@ impl Router {
                 .await?;
             let has_left = response.status == StatusCode::NOT_FOUND
                 && (deadline.is_some() || self.placed(&id).is_some());
+            // The engine refuses a repeated `kill`.
+            let was_stopped = response.status == StatusCode::NOT_MODIFIED
+                || response.status == StatusCode::CONFLICT && status.is_success();
             if response.status.is_success() {
                 status = response.status;
-            } else if response.status != StatusCode::NOT_MODIFIED && !has_left {
+            } else if !was_stopped && !has_left {
                 return Ok(respond(&response));
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
