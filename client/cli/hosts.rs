@@ -110,7 +110,7 @@ fn say_what_two_can(hosts: &[HostRow]) {
     let needed = match voters[..] {
         [one] if hosts.len() == 2 => format!("{one} is"),
         // A third one has left.
-        [_, _] => "both are".to_owned(),
+        [_, _] if hosts.len() == 2 => "both are".to_owned(),
         _ => return,
     };
     note(&format!(
@@ -160,6 +160,11 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     if !hosts.iter().any(|row| row.is_own) {
         note(
             "this host is not in the list. If it was removed from its cluster, run berth leave --force, and then berth join",
+        );
+    }
+    if hosts.len() > 2 && hosts.iter().filter(|row| row.has_vote == Some(true)).count() == 2 {
+        note(
+            "only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why",
         );
     }
     say_what_two_can(&hosts);

@@ -119,3 +119,28 @@ fn a_container_that_no_host_can_create_is_listed_and_removed() {
     docker.ok(&["rm", "-f", "web"]);
     sleeper(&docker, "web", "").ok();
 }
+
+#[test]
+fn no_start_of_its_host_undoes_a_stop() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    crate::only_on(&hosts, 1, || {
+        for name in ["confirmed", "waiting", "other"] {
+            sleeper(&docker, name, "--restart always").ok();
+        }
+    });
+    docker.ok(&["stop", "confirmed"]);
+    docker.ok(&["node", "update", "--availability", "pause", "host0"]);
+    // Without the voter, the containers of host1 wait after its start.
+    hosts.power_off(0);
+    hosts.power_off(1);
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    hosts.docker(1)[0].ok(&["stop", "waiting"]);
+    hosts.begin(0, "host0");
+    until("the start of the other one", PATIENCE, || {
+        running_on(&hosts, 1).pop()
+    });
+    expect_why(&hosts, 0, "waiting", "only running containers");
+    assert_eq!(running_on(&hosts, 1), ["other"]);
+}

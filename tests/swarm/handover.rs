@@ -41,6 +41,7 @@ fn a_port_of_a_host_program_is_avoided_and_stops_no_container() {
 fn the_old_container_runs_again_with_its_files_if_the_new_one_does_not_start() {
     let hosts = cluster(2);
     let docker = door(&hosts, 0);
+    hosts.docker(1)[0].ok(&["network", "create", "back"]);
     // Its program is no part of its image.
     only_on(&hosts, 1, || {
         docker.ok(&[
@@ -49,6 +50,8 @@ fn the_old_container_runs_again_with_its_files_if_the_new_one_does_not_start() {
             "odd",
             "--stop-signal",
             "KILL",
+            "--network=back",
+            "--volume=/data",
             "app",
             "/tmp/sleep",
             "10000",
@@ -63,7 +66,13 @@ fn the_old_container_runs_again_with_its_files_if_the_new_one_does_not_start() {
         "{drained:?}"
     );
     assert_eq!(docker.ok(&["exec", "odd", "cat", "/tmp/file"]), "kept");
-    assert_eq!(hosts.docker(0)[0].ok(&["ps", "-aq"]), "");
+    for list in [
+        &["ps", "-aq"][..],
+        &["volume", "ls", "-q"],
+        &["network", "ls", "-qf", "name=back"],
+    ] {
+        assert_eq!(hosts.docker(0)[0].ok(list), "", "{list:?}");
+    }
 }
 
 #[test]
@@ -143,4 +152,28 @@ services:
     });
     assert_eq!(log, "hello from the container\n");
     assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
+}
+
+#[test]
+fn a_group_that_waits_for_a_health_check_is_shown_on_its_new_host_which_cannot_leave() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    hosts.docker(1)[0].ok(&["network", "create", "back"]);
+    let service = "--network back -l com.docker.compose.project=shop -l com.docker.compose.service";
+    let check = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
+    sleeper(&docker, "db", &format!("{service}=db {check}")).ok();
+    let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
+    sleeper(&docker, "web", &format!("{service}=web {order}")).ok();
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    expect_why(&hosts, 0, "web", "waits until its group has started on host0");
+    crate::expect_listed(
+        &docker,
+        &["--format", "{{.Names}} {{.Label \"berth.host\"}}"],
+        &["db host0"],
+    );
+    hosts.berth(0, &["leave"]).refused("is moving");
+    docker.ok(&["exec", "db", "touch", "/tmp/ready"]);
+    until("the start of web", PATIENCE, || {
+        (running_on(&hosts, 0) == ["db", "web"]).then_some(())
+    });
 }

@@ -144,3 +144,20 @@ fn a_new_host_at_the_address_of_a_silent_one_does_not_respond_for_it() {
     let names = expect_listed(&door(&hosts, 0), &["--format", "{{.Names}}"], &["own"]);
     assert_eq!(names, "own");
 }
+
+#[test]
+fn a_host_that_leaves_keeps_no_container_that_has_failed_over() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    // It ignores SIGTERM, so its removal is under way during the leave.
+    let run = "run -d --name web --restart always --stop-timeout 8 app sleep 10000";
+    only_on(&hosts, 1, || docker.ok(&run.split(' ').collect::<Vec<_>>()));
+    expect_why(&hosts, 0, "web", "keeps its image ready");
+    hosts.lan.isolate(1);
+    until("the fail-over", PATIENCE, || running_on(&hosts, 0).pop());
+    hosts.lan.heal();
+    until("the leave", PATIENCE, || {
+        (hosts.berth(1, &["leave"]).code == 0).then_some(())
+    });
+    assert_eq!(hosts.docker(1)[0].ok(&["ps", "-aq"]), "");
+}

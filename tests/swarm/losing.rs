@@ -219,6 +219,44 @@ fn a_gateway_takes_the_place_of_a_member_that_stays_silent() {
 }
 
 #[test]
+fn gateways_that_cannot_become_members_do_not_hold_up_the_next_one() {
+    need_root();
+    let soon: &[&str] = &["--replace-member-after", "1"];
+    let mut hosts = Hosts::start_with(&berth(), &[soon; 6]);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    let mut gateways = listed(&hosts, 0).split_off(3);
+    gateways.sort_by_key(|row| (row["host"]["since"].as_u64(), row["host"]["id"].to_string()));
+    let number =
+        |row: &serde_json::Value| -> u8 { row["host"]["name"].as_str().unwrap()[4..].parse().unwrap() };
+    let [blocked, lost, last] = [0, 1, 2].map(|at| number(&gateways[at]));
+    crate::shell(
+        &hosts,
+        blocked,
+        "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT",
+    );
+    // As if it had lost power just after it was added.
+    hosts.power_off(lost);
+    hosts
+        .berth(
+            0,
+            &[
+                "member",
+                "add",
+                "lost",
+                &format!("https://192.0.2.{}:2380", lost + 1),
+            ],
+        )
+        .ok();
+    hosts.power_off(2);
+    until("the last gateway to vote", 2 * PATIENCE, || {
+        (listed(&hosts, 0)[usize::from(last)]["has_vote"] == true).then_some(())
+    });
+    assert_eq!(hosts.berth(0, &["member", "list"]).ok().lines().count(), 3);
+    put(&hosts, blocked, "still", "a gateway");
+}
+
+#[test]
 fn the_only_voter_starts_again_with_and_without_the_second_host() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 2);

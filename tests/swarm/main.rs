@@ -18,6 +18,7 @@ mod placing;
 mod processes;
 mod random;
 mod recovery;
+mod references;
 mod renewing;
 mod setup;
 mod singles;

@@ -127,4 +127,30 @@ fn a_tag_means_the_image_that_got_it_last() {
     own.ok(&["tag", &old, "site"]);
     expect_image(&old);
     assert_eq!(version(&first), "1");
+    // A host that keeps the name for an older image must not make that the current one.
+    hosts.docker(1)[0].ok(&["create", "site", "true"]);
+    hosts.docker(1)[0].ok(&["rmi", "site:previous"]);
+    own.ok(&["tag", &new, "site"]);
+    expect_image(&new);
+    first.run(&["rmi", "site"]).refused("(on host1)");
+    expect_image(&new);
+}
+
+#[test]
+fn an_empty_twin_never_wins_and_a_host_that_is_cut_off_makes_none() {
+    let hosts = cluster(3);
+    hosts.docker(1)[0].ok(&["volume", "create", "data"]);
+    with_data(&hosts.docker(2)[0], &[], "echo rows > /data/table").ok();
+    assert_eq!(with_data(&door(&hosts, 0), &[], "cat /data/table").ok(), "rows");
+    hosts.lan.isolate(0);
+    door(&hosts, 0)
+        .run(&["volume", "create", "other"])
+        .refused("majority");
+    until("the warning of why", PATIENCE, || {
+        hosts
+            .berth(0, &["why", "web"])
+            .stderr
+            .contains("may be out of date")
+            .then_some(())
+    });
 }

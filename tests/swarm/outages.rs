@@ -133,6 +133,16 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
     hosts.lan.heal();
     hosts.join_all();
     crate::expect_listed(&docker, &["--format", "{{.Names}}"], &["web.host1"]);
+    until("a drain that passes over host1", PATIENCE, || {
+        let drained = hosts.berth(0, &["drain", "host0"]);
+        drained
+            .stdout
+            .contains("has no old copy of it: not host1")
+            .then_some(())
+    });
+    docker.ok(&["node", "update", "--availability", "active", "host0"]);
+    docker.ok(&["rename", "web.host1", "old"]);
+    hosts.docker(1)[0].ok(&["rename", "old", "web"]);
     until("the removal", PATIENCE, || {
         (docker.run(&["rm", "-f", "web.host1"]).code == 0 && running_on(&hosts, 1).is_empty()).then_some(())
     });

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use berth_harness::{Hosts, until};
 
 use crate::{
-    PATIENCE, cluster, door, expect_key, expect_why, host_of, keys, listed, put, running_on, sleeper,
+    PATIENCE, cluster, door, expect_key, expect_why, host_of, keys, listed, put, registered, running_on,
+    sleeper,
 };
 
 /// Runs a container on a host, and returns its process id.
@@ -31,6 +32,10 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
     let old = run_on(&hosts, 3, "old");
     run_on(&hosts, 1, "gone");
+    for (name, port) in [("removed", 81), ("kept", 82)] {
+        sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
+        until("its registration", PATIENCE, || registered(&hosts, 0, name).pop());
+    }
     put(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
     hosts.berth(0, &["backup", &backup]).ok();
@@ -38,6 +43,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     expect_key(&hosts, 3, "key", "after");
     let new = run_on(&hosts, 2, "new");
     door(&hosts, 0).ok(&["rm", "-f", "gone"]);
+    hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
     let members = keys(&hosts, 0, "GET", "/v2/members", "").unwrap();
     let members = members["members"].as_array().unwrap().iter();
@@ -68,7 +74,11 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     expect_ready(&hosts, 4);
     expect_why(&hosts, 3, "new", "placed on host2");
     let names = door(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
-    assert_eq!(BTreeSet::from_iter(names.lines()), ["new", "old"].into());
+    assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
+    until("true registrations", PATIENCE, || {
+        (registered(&hosts, 0, "removed").is_empty() && registered(&hosts, 0, "kept").len() == 1)
+            .then_some(())
+    });
     assert_eq!((pid(&hosts, 3, "old"), pid(&hosts, 2, "new")), (old, new));
     assert!(running_on(&hosts, 1).is_empty());
     run_on(&hosts, 0, "later");

@@ -31,6 +31,10 @@ impl StartGate for Closed {
         false
     }
 
+    fn is_placed(&self, _: &str) -> bool {
+        false
+    }
+
     fn passed(&self, _: &str) {}
 
     fn deadline(&self, _: &str) -> Option<Duration> {

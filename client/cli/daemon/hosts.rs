@@ -159,6 +159,10 @@ impl StartGate for Gate {
         self.0.resumes(id, was_interrupted, has_policy)
     }
 
+    fn is_placed(&self, id: &str) -> bool {
+        self.0.is_placed(id)
+    }
+
     fn passed(&self, id: &str) {
         self.0.passed(id);
     }

@@ -7,14 +7,14 @@ mod placement;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use berth_sdk::{EtcdClient, GetOptions, SdkError};
+use berth_sdk::{EtcdClient, GetOptions, MembersError, SdkError};
 use berth_wire::cluster::PlacementRow;
 use berth_wire::etcd::Node;
 
 use crate::args::{Global, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
-use crate::terminal::{print, print_line};
+use crate::terminal::{note, print, print_line};
 use berth_discovery::announce::{
     CHANGES, Change, INSTANCES, InstanceDocument, services_directory, why_no_segment,
 };
@@ -29,6 +29,9 @@ pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Ou
     }
     let evidence = gather(global, session.client(), &args, placed.as_ref()).await?;
     let explanation = explain(&evidence);
+    if matches!(session.client().leader().await, Err(MembersError::Unanswered(_))) {
+        note("the member that was asked has no leader, so this may be out of date");
+    }
     if session.is_json() {
         let mut document = serde_json::to_value(&explanation)?;
         if let Some(placed) = &placed {

@@ -34,6 +34,7 @@ mod observer;
 mod ports;
 mod recipe;
 pub(crate) mod records;
+pub(crate) mod references;
 pub(crate) mod status;
 pub(crate) mod steps;
 
@@ -57,6 +58,8 @@ pub(crate) struct AgentState {
     /// The short ids of the containers that are registered in the store; none until that is known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
     pub(crate) fetching: Fetching,
+    /// See [`berth_scheduler::HostFaults::strays`].
+    pub(crate) strays: watch::Sender<BTreeSet<String>>,
     /// Containers of one group need the same network at the same moment.
     network_lock: tokio::sync::Mutex<()>,
     /// The reservations of the containers of the host's own socket.
@@ -81,6 +84,7 @@ impl AgentState {
             events: EngineEvents::default(),
             registered: watch::Sender::default(),
             fetching: Fetching::default(),
+            strays: watch::Sender::default(),
             network_lock: tokio::sync::Mutex::default(),
             reserved: Mutex::default(),
         })
@@ -135,14 +139,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                     .records
                     .note_bound(&view, &bound_on(&view, &agent.identity.id));
             }
-            observer
-                .local
-                .failures
-                .retain(|id, _| view.containers.contains_key(id));
-            observer
-                .local
-                .completed
-                .retain(|id, _| view.containers.contains_key(id));
+            observer.follow(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
             for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
                 let name = if let Step::Prefetch(image) = &step {
@@ -265,7 +262,9 @@ fn is_evicted(agent: &AgentState, id: &str) -> bool {
 async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> Outcome {
     let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
-    if releases && timeout(RETRY_INTERVAL, gone).await.is_err() {
+    // A container of the host's own socket can have the same id, and stays registered.
+    let is_stray = agent.strays.borrow().contains(id);
+    if releases && !is_stray && timeout(RETRY_INTERVAL, gone).await.is_err() {
         return Outcome::default();
     }
     let mut views = agent.store.view.clone();

@@ -34,7 +34,7 @@ use crate::membership::faults::report_faults;
 use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
 use crate::membership::peer_server::PeerServer;
-use crate::membership::roles::{Advertised, StoreHalf};
+use crate::membership::roles::{Advertised, FailedPromotion, StoreHalf};
 use crate::router::Router;
 use crate::state::ClusterStore;
 use crate::transport::engines::{Engines, keep_warm};
@@ -78,6 +78,8 @@ pub struct ClusterSettings {
 /// The parts of a host that belongs to a cluster. Each loop gets only those that it uses.
 #[derive(Debug)]
 pub(crate) struct Joined {
+    /// The last attempt of this gateway to become a member, if that has failed.
+    promotion: watch::Sender<Option<FailedPromotion>>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
@@ -190,6 +192,13 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.resumes(id, was_interrupted, has_policy))
     }
 
+    /// Whether the cluster has placed one of this host's containers.
+    #[must_use]
+    pub fn is_placed(&self, id: &str) -> bool {
+        self.joined()
+            .is_some_and(|joined| joined.agent.records.get(id).is_some())
+    }
+
     /// The engine has started that container, or will not.
     pub fn passed(&self, id: &str) {
         if let Some(joined) = self.joined() {
@@ -260,7 +269,10 @@ impl Cluster {
             joined.heartbeat.client.clone(),
             Arc::clone(&joined.agent),
         ));
-        agents.spawn(report_faults(Arc::clone(&joined.agent)));
+        agents.spawn(report_faults(
+            Arc::clone(&joined.agent),
+            joined.promotion.subscribe(),
+        ));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),
@@ -356,6 +368,7 @@ impl Cluster {
         )?);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
         Ok(Joined {
+            promotion: watch::Sender::new(None),
             router: Arc::new(Router::new(Arc::clone(&agent))),
             identity,
             store,

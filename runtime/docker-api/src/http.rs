@@ -219,7 +219,7 @@ async fn answer(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["volumes"]) => volumes::list(&api, &params).await,
         ("POST", ["volumes", "create"]) => volumes::create(&api, request).await,
         ("POST", ["volumes", "prune"]) => volumes::prune(&api, &params, minor).await,
-        ("GET", ["volumes", name]) => volumes::inspect(&api, name),
+        ("GET", ["volumes", name]) => volumes::inspect(&api, name, &params).await,
         ("DELETE", ["volumes", name]) => volumes::remove(&api, name, &params).await,
         (_, [first, ..]) if hosts::PREFIXES.contains(first) => hosts::answer(&api, &segments, request).await,
         (method, segments) => Err(unsupported(method, segments)),

@@ -326,6 +326,18 @@ impl<'a> Check<'a> {
         )
     }
 
+    /// Excludes the hosts that have a container of their own with the id of a member.
+    pub(crate) fn has_no_stray(state: &'a State, group: &Group<'_>) -> Self {
+        let hosts = state.faults.iter().filter(|(_, faults)| {
+            group
+                .members
+                .iter()
+                .any(|member| faults.strays.contains(member.id))
+        });
+        let hosts = hosts.map(|(host, _)| host.as_str()).collect();
+        Self::Outside("has no old copy of it".to_owned(), hosts)
+    }
+
     pub(crate) fn excludes(&self, host: &str) -> bool {
         matches!(self, Self::Outside(_, hosts) if hosts.contains(&host))
     }

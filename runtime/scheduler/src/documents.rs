@@ -235,6 +235,12 @@ pub struct HostFaults {
     pub images: BTreeMap<String, String>,
     /// Hosts that have a lease, and that it cannot connect to.
     pub unreachable: BTreeSet<String>,
+    /// Placed containers whose ids containers of its own socket have: it kept those when it left the cluster.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub strays: BTreeSet<String>,
+    /// Its store has failed to become a member, so other gateways come first.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_as_member: bool,
 }
 
 /// Whether a container runs.

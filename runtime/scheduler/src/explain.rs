@@ -90,6 +90,13 @@ fn progress(state: &State, container: &Container) -> Option<String> {
     if container.is_settled() && is_arriving(state, container) {
         return Some(format!("is starting on {host}"));
     }
+    let is_in_group = container
+        .plan
+        .as_ref()
+        .is_some_and(|plan| plan.handover.len() > 1);
+    if is_in_group && container.is_handing_over() && container.is_old_stopped() {
+        return Some(format!("waits until its group has started on {host}"));
+    }
     container.trouble().map(|trouble| format!("{trouble} on {host}"))
 }
 
@@ -108,6 +115,7 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
     demand.filters = vec![
         Check::Outside(String::new(), vec![group.home()]),
         Check::can_fetch(state, group, 0),
+        Check::has_no_stray(state, group),
     ];
     // The stand-by may have filled up since it was chosen.
     let standby = group

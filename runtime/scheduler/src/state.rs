@@ -116,6 +116,23 @@ impl Container {
         self.report.as_ref().map(|report| report.placement.host.as_str())
     }
 
+    /// The host whose instance clients mean: in a planned move the new one, as soon as the old instance has stopped.
+    #[must_use]
+    pub fn active_host(&self) -> Option<&str> {
+        if self.is_handing_over() && self.is_old_stopped() && self.failed().is_none() {
+            self.host()
+        } else {
+            self.holder()
+        }
+    }
+
+    /// Whether it is between two hosts or about to start on the new one, and nothing has failed.
+    #[must_use]
+    pub fn is_moving(&self) -> bool {
+        let is_underway = self.state() != ContainerState::Settled || self.is_arriving();
+        self.is_handing_over() || is_underway && self.observed().is_some() && self.failed().is_none()
+    }
+
     /// It has moved, and is not ready for requests yet.
     pub(crate) fn is_arriving(&self) -> bool {
         let is_starting = self

@@ -278,7 +278,15 @@ pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<St
         let Some(instance) = after.or_else(|| {
             before.map(|gone| InstanceDocument {
                 state: STOPPED.to_owned(),
-                reason: "it does not run any more".to_owned(),
+                reason: writes
+                    .iter()
+                    .filter(|other| other.key.starts_with(&directory))
+                    .filter_map(|other| document(&other.to))
+                    .find(|other| other.id == gone.id && other.name != gone.name)
+                    .map_or_else(
+                        || "it does not run any more".to_owned(),
+                        |other| format!("it was renamed to {}", other.name),
+                    ),
                 ..gone
             })
         }) else {

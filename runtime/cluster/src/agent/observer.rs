@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_scheduler::{Instance, Local, RunState, Tie};
+use berth_scheduler::{Instance, Local, Request, RunState, State, Tie};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::AgentState;
 use super::documents::{network_body, networks_of, ports_of, resources, shared_with};
 use super::events::Changed;
+use super::references;
 use super::status::status_of;
 use super::{Outcome, Warnings};
 use crate::error::ClusterError;
@@ -51,6 +52,22 @@ impl Observer {
         self.local
             .failures
             .extend(outcome.failure.map(|failure| (id.to_owned(), failure)));
+    }
+
+    /// The cluster's containers may have changed.
+    pub(super) fn follow(&mut self, agent: &AgentState, state: &State) {
+        let is_placed = |id: &String| state.containers.contains_key(id);
+        self.local.failures.retain(|id, _| is_placed(id));
+        self.local.completed.retain(|id, _| is_placed(id));
+        let strays: BTreeSet<String> = self
+            .neighbours
+            .keys()
+            .filter(|id| is_placed(id))
+            .cloned()
+            .collect();
+        if *agent.strays.borrow() != strays {
+            agent.strays.send_replace(strays);
+        }
     }
 
     /// Looks at what has changed; true if anything has. After a failure all is looked at the next time.
@@ -101,7 +118,11 @@ impl Observer {
             changed.containers.extend(self.placed.keys().cloned());
             agent.set_reserved(self.reserved());
         }
-        for id in &changed.containers {
+        let dependents = self.local.instances.iter().filter(|(_, instance)| {
+            references::resolved(&instance.request).any(|(_, target)| changed.containers.contains(target))
+        });
+        let dependents: Vec<String> = dependents.map(|(id, _)| id.clone()).collect();
+        for id in changed.containers.iter().chain(&dependents) {
             self.describe(agent, id);
         }
         Ok(())
@@ -168,6 +189,36 @@ impl Observer {
         sum
     }
 
+    /// Why a running container could not start again, on any host: a container whose namespace it shares or that it is linked to
+    /// has ended. A link to a removed container is dropped in a move.
+    fn missing_dependency(&self, seen: &ContainerInspect, request: &Request) -> Option<String> {
+        let host = &seen.host_config;
+        let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
+        // Only those of the default network are shown, and only they need their target.
+        let links = request.create["HostConfig"]["Links"]
+            .as_array()
+            .filter(|_| host.links.is_some());
+        let mut targets =
+            references::resolved(request).filter(|_| seen.state.running && !seen.state.restarting);
+        targets.find_map(|(reference, id)| {
+            let shares = modes
+                .iter()
+                .any(|mode| mode.strip_prefix("container:") == Some(id));
+            let mut links = links.into_iter().flatten().filter_map(Value::as_str);
+            let is_linked = links.any(|link| references::split(link).0 == reference);
+            match self.placed.get(id) {
+                Some(target) if !target.state.running && (shares || is_linked) => Some(format!(
+                    "stopped container {}",
+                    target.name.trim_start_matches('/')
+                )),
+                None if shares && !self.neighbours.contains_key(id) => {
+                    Some(format!("removed container {reference}"))
+                }
+                Some(_) | None => None,
+            }
+        })
+    }
+
     /// Brings what the reconciliation knows of a container up to date.
     fn describe(&mut self, agent: &AgentState, id: &str) {
         let Some(record) = agent.records.get(id) else {
@@ -190,7 +241,8 @@ impl Observer {
             };
             let neighbour = self.neighbours.values().find(shares);
             let neighbour = neighbour.map(|one| format!("container {} of its own socket", one.name));
-            observed.requirements.bound = observed.requirements.bound.take().or(neighbour);
+            let bound = observed.requirements.bound.take().or(neighbour);
+            observed.requirements.bound = bound.or_else(|| self.missing_dependency(seen, &record.request));
             observed
         });
         let instance = Instance {

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::documents::networks_of;
 use super::recipe::Changes;
+use super::references::{self, Replacements};
 use super::{AgentState, images};
 use crate::error::ClusterError;
 use crate::transport::engine_api::CreateOptions;
@@ -50,6 +51,8 @@ pub(super) async fn create(
             container.plan.as_ref().is_some_and(|plan| plan.keeps_ports),
         );
         networks = changes.networks;
+        let replacements = outdated_references(agent, request).await?;
+        references::replace(&mut body, &replacements, &observed.anonymous_volumes);
     }
     images::fetch(agent, &request.image, container).await?;
     images::name(agent, &request.image).await?;
@@ -86,6 +89,22 @@ pub(super) async fn create(
         Ok(warnings) => Ok(warnings),
         Err(error) => remove(agent, id).await.and(Err(error)),
     }
+}
+
+/// The references of a moved container that no longer lead to the containers that they meant.
+async fn outdated_references<'a>(
+    agent: &AgentState,
+    request: &'a Request,
+) -> Result<Replacements<'a>, ClusterError> {
+    let mut replacements = Replacements::new();
+    for (reference, id) in references::resolved(request) {
+        let target = agent.engines.local().container(id).await?;
+        let exists = target.is_some() || agent.store.snapshot().containers.contains_key(id);
+        if target.is_none_or(|target| target.name.trim_start_matches('/') != reference) {
+            replacements.insert(reference, exists.then_some(id));
+        }
+    }
+    Ok(replacements)
 }
 
 /// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken.
@@ -125,20 +144,26 @@ pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterErro
     Ok(())
 }
 
-/// Stops and removes a container, with the networks that it leaves empty and without its volumes.
+/// Stops and removes a container, with the networks that it leaves empty. Its anonymous volumes stay, unless it was created for a
+/// planned move that is being aborted. An evicted one may have served clients behind a partition.
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(seen) = engine.container(id).await? {
         // The removal kills a container that cannot be stopped.
         drop(engine.stop(id).await);
-        engine.remove_container(id).await?;
-        let has_moved = agent
-            .store
-            .view
-            .borrow()
-            .containers
+        let (view, own) = (agent.store.snapshot(), agent.identity.id.as_str());
+        let is_staged = agent
+            .records
             .get(id)
-            .is_some_and(|one| one.host() != Some(&agent.identity.id));
+            .is_some_and(|record| record.staged.is_some());
+        let is_elsewhere = |host: fn(&Container) -> Option<&str>| {
+            view.containers.get(id).is_some_and(|one| host(one) != Some(own))
+        };
+        let is_aborted = is_staged && is_elsewhere(Container::holder);
+        let has_moved = is_aborted || is_elsewhere(Container::host);
+        engine
+            .remove_container(id, is_aborted && view.eviction(own, id).is_none())
+            .await?;
         for (_, network) in networks_of(&seen).filter(|_| has_moved) {
             remove_if_unused(agent, network).await;
         }

@@ -29,7 +29,7 @@ use crate::transport::tls::{PeerTransport, Purpose, fingerprint};
 use berth_scheduler::keys::of as key;
 
 /// The port of members for each other.
-const PEER_PORT: u16 = 2380;
+pub(super) const PEER_PORT: u16 = 2380;
 /// How long a token lets hosts in.
 const TOKEN_TIME: u64 = 86_400;
 /// How long the store may need after its start.

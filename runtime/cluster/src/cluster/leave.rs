@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::keys::of as key;
-use berth_scheduler::{Container, ContainerState, State};
+use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
@@ -52,6 +52,7 @@ impl Cluster {
         if host.is_member || !is_name_shared {
             self.remove_member(&joined, &host.name).await?;
         }
+        super::member::remove_unfinished(&joined, &[host]).await?;
         retry(|| delete_host(&joined.store.client, &host.id, |_| false))
             .await
             .map_err(failed)?;
@@ -78,7 +79,7 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
-        joined.remove_foreign_containers().await?;
+        joined.remove_foreign_containers(&joined.store.snapshot()).await?;
         let holds_member =
             joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
         // The last host keeps the cluster's keys.
@@ -147,13 +148,15 @@ impl Cluster {
         }
         let is_last = is_alone(&state);
         self.stop_agents().await;
-        // A move may have begun while the member was removed.
-        if !force && let Err(error) = check_no_move(&joined.store.snapshot(), &own.id) {
+        // A move may have begun while the member was removed. After a partition the view may still be the older one.
+        let view = joined.store.snapshot();
+        let latest: &State = if view.index > state.index { &view } else { &state };
+        if !force && let Err(error) = check_no_move(latest, &own.id) {
             self.restart_agents(joined);
             return Err(error);
         }
         // While this host has its lease, no other host starts them.
-        if let Err(error) = joined.remove_foreign_containers().await {
+        if let Err(error) = joined.remove_foreign_containers(latest).await {
             tracing::warn!(reason = %error, "a container of another host is still here");
         }
         let deleted = joined.delete_records(&state, is_last).await;
@@ -202,20 +205,21 @@ impl Joined {
         retry(|| delete_host(&self.store.client, &self.identity.id, keeps)).await
     }
 
-    /// A duplicate's containers are its original's, and a staged one is still another host's. Here they would run a second time.
-    async fn remove_foreign_containers(&self) -> Result<(), ClusterError> {
-        let view = self.store.snapshot();
+    /// A duplicate's containers are its original's, a staged one is still another host's, and an evicted one was replaced or
+    /// removed. Here they would run a second time.
+    async fn remove_foreign_containers(&self, view: &State) -> Result<(), ClusterError> {
         for id in self.agent.records.ids() {
-            let is_staged = self
-                .agent
-                .records
-                .get(&id)
-                .is_some_and(|record| record.staged.is_some());
+            let Some(record) = self.agent.records.get(&id) else {
+                continue;
+            };
+            let is_evicted = view
+                .eviction(&self.identity.id, &id)
+                .is_some_and(|eviction| !eviction.is_unmade && eviction.generation >= record.generation);
             let is_elsewhere = view
                 .containers
                 .get(&id)
                 .is_some_and(|one| one.holder() != Some(&self.identity.id));
-            if self.identity.is_duplicate() || is_staged && is_elsewhere {
+            if self.identity.is_duplicate() || is_evicted || record.staged.is_some() && is_elsewhere {
                 crate::agent::steps::remove(&self.agent, &id).await?;
             }
         }
@@ -223,12 +227,9 @@ impl Joined {
     }
 }
 
-/// In the middle of a planned move a container may be stopped on one host and not yet started on the other.
+/// In the middle of a move a container may be stopped on one host and not yet started on the other.
 fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
-    let is_moving = |one: &&Container| {
-        let is_resuming = one.state() == ContainerState::Resuming && one.failed().is_none();
-        (one.is_handing_over() || is_resuming) && [one.host(), one.holder()].contains(&Some(own))
-    };
+    let is_moving = |one: &&Container| one.is_moving() && [one.host(), one.holder()].contains(&Some(own));
     state.containers.values().find(is_moving).map_or(Ok(()), |one| {
         let name = one.name();
         Err(ClusterError::unavailable(format!("the host stays in its cluster: {name} is moving. Repeat the command when berth why {name} shows that it runs")))

@@ -7,19 +7,24 @@ use std::time::Duration;
 
 use berth_sdk::MembersError;
 use berth_wire::cluster::HostDocument;
-use tokio::time::{Instant, sleep};
+use berth_wire::etcd::Member;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::change::PEER_PORT;
 use super::{Cluster, Joined};
 use crate::error::ClusterError;
 use crate::identity::authority::HOST;
 use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
 use crate::membership::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
-use crate::membership::roles::{MemberSettings, StoreRole, should_be_member, to_replace, vacancies};
+use crate::membership::roles::{
+    FailedPromotion, MemberSettings, StoreRole, should_be_member, to_replace, vacancies,
+};
 use crate::state::commit::write_host;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
 use crate::transport::relay::Relay;
-use crate::transport::tls::Purpose;
+use crate::transport::tls::{CONNECT_TIMEOUT, Purpose};
 
 /// Longest wait until the others have removed a member: another one may have to get a vote and to lead first.
 const LEAVING: Duration = Duration::from_secs(15);
@@ -43,6 +48,62 @@ fn failed(error: MembersError) -> ClusterError {
 /// Where the other members reach this one.
 fn peer_url(own: &OwnHost) -> String {
     format!("https://{}", host_port(&own.address, own.peer_port))
+}
+
+/// Removes the entries that these gateways have got in the store without becoming members. Each would fill a vacancy.
+pub(super) async fn remove_unfinished(
+    joined: &Joined,
+    gateways: &[&HostDocument],
+) -> Result<(), ClusterError> {
+    let view = joined.store.snapshot();
+    let is_shared = |host: &HostDocument| {
+        view.hosts
+            .values()
+            .any(|other| other.id != host.id && other.address == host.address)
+    };
+    let urls: Vec<String> = gateways
+        .iter()
+        .filter(|host| !is_shared(host))
+        .map(|host| format!("https://{}", host_port(&host.address, PEER_PORT)))
+        .collect();
+    if urls.is_empty() {
+        return Ok(());
+    }
+    for member in joined.store.client.members().await.map_err(failed)? {
+        let is_named = member.name.is_empty() || gateways.iter().any(|host| host.name == member.name);
+        if is_named && member.peer_urls.iter().any(|url| urls.contains(url)) {
+            joined
+                .store
+                .client
+                .remove_member(&member.id)
+                .await
+                .map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
+/// A gateway stops serving while its member starts, so it first makes sure that it reaches another member.
+async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), ClusterError> {
+    let urls = members
+        .iter()
+        .flat_map(|member| &member.peer_urls)
+        .filter(|url| *url != own_url);
+    let addresses: Vec<&str> = urls
+        .filter_map(|url| Some(url.split_once("://")?.1.trim_end_matches('/')))
+        .collect();
+    for address in &addresses {
+        if matches!(
+            timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
+            Ok(Ok(_))
+        ) {
+            return Ok(());
+        }
+    }
+    Err(ClusterError::unavailable(format!(
+        "it does not reach {}",
+        addresses.join(" or ")
+    )))
 }
 
 fn settings(
@@ -84,16 +145,42 @@ impl Cluster {
     pub(super) async fn settle_role(&self, joined: &Arc<Joined>) -> Result<(), ClusterError> {
         let own = joined.identity.own();
         let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
-        if !is_wanted {
+        let last = *joined.promotion.borrow();
+        if !is_wanted || last.is_some_and(FailedPromotion::is_recent) {
             return Ok(());
         }
         self.fetch_authority(joined).await?;
-        let url = peer_url(&own);
+        let Err(error) = self.become_member(joined, &own).await? else {
+            joined.promotion.send_replace(None);
+            return Ok(());
+        };
+        tracing::warn!(reason = %error, "the store of this host cannot become a member; other gateways come first");
+        joined.promotion.send_replace(Some(FailedPromotion::after(last)));
+        let document = joined.identity.document();
+        remove_unfinished(joined, &[&document]).await
+    }
+
+    /// The inner error is this host's fault, and the outer one the store's.
+    async fn become_member(
+        &self,
+        joined: &Arc<Joined>,
+        own: &OwnHost,
+    ) -> Result<Result<(), ClusterError>, ClusterError> {
+        let (url, view) = (peer_url(own), joined.store.snapshot());
+        let lost = view
+            .hosts
+            .values()
+            .filter(|host| !host.is_member && view.is_lost(&host.id));
+        let lost: Vec<&HostDocument> = lost.map(AsRef::as_ref).collect();
+        remove_unfinished(joined, &lost).await?;
         let members = joined.store.client.members().await.map_err(failed)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
         if !is_known && vacancies(&joined.store.view.borrow(), members.len()) == 0 {
             // Another host was faster, and has not updated its document yet.
-            return Ok(());
+            return Ok(Ok(()));
+        }
+        if let Err(error) = check_peer_ports(&members, &url).await {
+            return Ok(Err(error));
         }
         let mut others = Vec::new();
         let mut is_added = false;
@@ -130,12 +217,12 @@ impl Cluster {
                 .map_err(failed)?;
         }
         others.push(format!("{}={url}", own.name));
-        let settings = self.member_settings(&own, Some(others.join(",")));
+        let settings = self.member_settings(own, Some(others.join(",")));
         self.stop_relay().await;
         if let Err(error) = self.half.change(StoreRole::Member(settings)).await {
             self.half.change(StoreRole::Nothing).await?;
             self.start_relay(joined).await?;
-            return Err(error);
+            return Ok(Err(error));
         }
         joined.identity.change_own(|own| own.is_member = true)?;
         if let Some(running) = self.running().as_ref() {
@@ -146,7 +233,7 @@ impl Cluster {
         tracing::info!("the store of this host is a member of the cluster's now");
         // The upkeep tells it again if this fails.
         drop(write_host(&joined.store.client, &joined.identity.document(), false).await);
-        Ok(())
+        Ok(Ok(()))
     }
 
     /// Replaces a member that has been silent for long. That one is removed first: a new member counts

@@ -6,15 +6,21 @@ use std::time::Duration;
 
 use berth_scheduler::{HostFaults, keys};
 use berth_sdk::SetOptions;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::roles::FailedPromotion;
 use crate::agent::AgentState;
 
 /// How often a fault is checked again, and a failed report repeated.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn report_faults(agent: Arc<AgentState>) {
+pub(crate) async fn report_faults(
+    agent: Arc<AgentState>,
+    mut promotion: watch::Receiver<Option<FailedPromotion>>,
+) {
+    let mut strays = agent.strays.subscribe();
     let key = keys::of("faults", &agent.identity.id);
     let (mut images, mut unreachable) = (
         agent.fetching.failures.subscribe(),
@@ -44,6 +50,8 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>) {
                 .map(|(id, (_, error))| (id.clone(), error.clone()))
                 .collect(),
             unreachable: current.1.clone(),
+            strays: strays.borrow_and_update().clone(),
+            has_failed_as_member: promotion.borrow_and_update().is_some(),
         };
         let stored = agent.store.snapshot().faults.get(&agent.identity.id).cloned();
         let is_stored = current == written && stored.as_deref().unwrap_or(&HostFaults::default()) == &faults;
@@ -72,6 +80,8 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>) {
         tokio::select! {
             _ = images.changed() => {}
             _ = unreachable.changed() => {}
+            _ = strays.changed() => {}
+            Ok(()) = promotion.changed() => {}
             () = recheck, if !is_stored || faults != HostFaults::default() => {}
         }
     }

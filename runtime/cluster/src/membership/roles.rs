@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_discovery::announce::Fencing;
 use berth_sdk::EtcdClient;
@@ -15,6 +15,9 @@ use tokio::net::UnixListener;
 
 use crate::error::ClusterError;
 use crate::state::view::View;
+
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(120);
 
 /// Work that may be refused.
 pub type Working<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
@@ -115,7 +118,36 @@ pub(crate) fn vacancies(view: &View, members: usize) -> usize {
     wanted(view.hosts.len()).saturating_sub(members)
 }
 
-/// Whether the store of a host should become a member: those that are longest there do.
+/// A gateway has tried to become a member, in vain.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FailedPromotion {
+    at: Instant,
+    pause: Duration,
+}
+
+impl FailedPromotion {
+    /// Each attempt may interrupt the gateway's clients, so the pause doubles.
+    pub(crate) fn after(last: Option<Self>) -> Self {
+        let pause = last.map_or(FIRST_PAUSE, |last| (last.pause * 2).min(MAX_PAUSE));
+        Self {
+            at: Instant::now(),
+            pause,
+        }
+    }
+
+    pub(crate) fn is_recent(self) -> bool {
+        self.at.elapsed() < self.pause
+    }
+}
+
+fn has_failed(view: &View, host: &str) -> bool {
+    view.faults
+        .get(host)
+        .is_some_and(|faults| faults.has_failed_as_member)
+}
+
+/// Whether the store of a host should become a member: those that are longest there do. Those that have failed to become one all
+/// try again while there are too few others.
 pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     let members = view.hosts.values().filter(|host| host.is_member).count();
     let vacancies = vacancies(view, members);
@@ -123,10 +155,11 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
         .hosts
         .values()
         .filter(|host| !host.is_member && (view.silent_for(&host.id).is_none() || host.id == own))
-        .map(|host| (host.since, host.id.as_str()))
+        .filter(|host| host.id == own || !has_failed(view, &host.id))
+        .map(|host| (has_failed(view, &host.id), host.since, host.id.as_str()))
         .collect();
     next.sort_unstable();
-    next.iter().take(vacancies).any(|(_, id)| *id == own)
+    next.iter().take(vacancies).any(|(.., id)| *id == own)
 }
 
 /// The member that a host is to replace: one that has been silent for so long, if this is the gateway that is longest there.
@@ -135,7 +168,7 @@ pub(crate) fn to_replace<'a>(view: &'a View, own: &str, timeout: Duration) -> Op
         .hosts
         .values()
         .filter(|host| !host.is_member && view.is_ready(&host.id));
-    let first = gateways.min_by_key(|host| (host.since, &host.id))?;
+    let first = gateways.min_by_key(|host| (has_failed(view, &host.id), host.since, &host.id))?;
     let mut members = view.hosts.values().filter(|host| host.is_member);
     let lost = members.find(|host| view.silent_for(&host.id).is_some_and(|silent| silent >= timeout))?;
     (first.id == own).then_some(lost)

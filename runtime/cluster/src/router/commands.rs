@@ -74,7 +74,7 @@ impl Router {
         match recorded.await {
             Some(true) => Ok(()),
             Some(false) => Err(ClusterError::unavailable(format!(
-                "the container is moving to another host, and was {done} only on its old one: repeat the command"
+                "the container was {done}, but it is moving to another host, which may undo that: repeat the command"
             ))),
             None => Err(self.unrecorded(host, done)),
         }

@@ -103,7 +103,6 @@ impl Router {
 
     /// The host that has one of the cluster's containers, after a short wait for one that moves.
     async fn host_of(&self, id: &str) -> Option<String> {
-        let holder = |view: &View| Some(view.containers.get(id)?.report.as_ref()?.placement.host.clone());
         let has_arrived = |view: &View| {
             view.containers
                 .get(id)
@@ -112,7 +111,8 @@ impl Router {
         self.store
             .until(ARRIVAL, |view| has_arrived(view).then_some(()))
             .await;
-        holder(&self.store.view.borrow())
+        let view = self.store.snapshot();
+        view.containers.get(id)?.active_host().map(str::to_owned)
     }
 
     /// The host and the id of the container of another host's own socket that is meant: the oldest of several.

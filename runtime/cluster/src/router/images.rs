@@ -14,6 +14,11 @@ use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, image_path};
 
+/// When an image got the name by which it was inspected.
+fn tagged(image: &ImageInspect) -> Option<OffsetDateTime> {
+    OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
+}
+
 impl Router {
     /// Placement copies images, so that a client would not know on how many hosts it has to remove one.
     pub(super) async fn remove_image(
@@ -23,14 +28,29 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         let view = self.store.snapshot();
         let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
-        let (mut removed, mut first_error) = (None::<Vec<Value>>, None);
-        for (host, response) in self
+        let responses = self
             .ask_some(&image_path(image, "json"), is_asked, RESPONSE_TIMEOUT)
-            .await
-        {
-            if response.and_then(BufferedResponse::success).is_err() {
-                continue;
-            }
+            .await;
+        let mut holders: Vec<_> = responses
+            .into_iter()
+            .filter_map(|(host, response)| {
+                let image: ImageInspect = response
+                    .and_then(BufferedResponse::success)
+                    .ok()?
+                    .document()
+                    .ok()?;
+                Some((host, image))
+            })
+            .collect();
+        // The name must not fall back to an older image that a host refuses to remove, so the current one goes last.
+        let current = holders
+            .iter()
+            .max_by_key(|(_, image)| tagged(image))
+            .map(|(_, image)| image.id.clone());
+        let is_current = |image: &ImageInspect| Some(&image.id) == current.as_ref();
+        holders.sort_by_key(|(_, image)| is_current(image));
+        let (mut removed, mut done) = (None::<Vec<Value>>, Vec::new());
+        for (host, _) in &holders {
             let response = self
                 .engines
                 .send(
@@ -46,18 +66,21 @@ impl Router {
                     let mut items: Vec<Value> = response.document().unwrap_or_default();
                     items.retain(|item| !all.contains(item));
                     all.extend(items);
+                    done.push(host.name.as_str());
                 }
                 Err(error) => {
-                    let message = format!("{error} (on {})", host.name);
-                    first_error.get_or_insert(ClusterError::Upstream(error.status(), message));
+                    let mut message = format!("{error} (on {})", host.name);
+                    if !done.is_empty() {
+                        message += &format!("; it was removed on {}", done.join(", "));
+                    }
+                    return Err(ClusterError::Upstream(error.status(), message));
                 }
             }
         }
-        match (first_error, removed) {
-            (Some(error), _) => Err(error),
-            (None, Some(removed)) => Route::json(&removed),
+        match removed {
+            Some(removed) => Route::json(&removed),
             // This host's engine says that there is none.
-            (None, None) => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
+            None => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
         }
     }
 
@@ -113,8 +136,6 @@ impl Router {
         // A name may stand for one image for each architecture. That of the first host counts: this one, if it has the name.
         let architecture = images.first().map(|(_, image)| image.architecture.clone());
         images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
-        let tagged =
-            |image: &ImageInspect| OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok();
         let latest = images
             .iter()
             .max_by_key(|(_, image)| tagged(image))

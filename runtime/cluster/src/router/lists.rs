@@ -77,10 +77,7 @@ fn rows(response: &BufferedResponse) -> Vec<Value> {
 /// The cluster has removed a host's copy of a container, or another host has taken over.
 fn is_replaced(view: &View, host: &str, id: &str) -> bool {
     match view.containers.get(id) {
-        Some(container) => container
-            .report
-            .as_ref()
-            .is_some_and(|report| report.placement.host != host),
+        Some(container) => container.active_host().is_some_and(|active| active != host),
         None => view.eviction(host, id).is_some(),
     }
 }
@@ -128,7 +125,7 @@ impl Router {
         });
         let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
         let limit = limit.filter(|limit: &usize| *limit > 0);
-        Route::json(&merge::containers(lists.collect(), limit))
+        Route::json(&merge::containers(lists.collect(), &view, limit))
     }
 
     /// The last reported containers of a host that does not respond. Their state is unknown.

@@ -14,23 +14,29 @@ pub(super) struct Rows<'a> {
 }
 
 /// Containers of all hosts, the newest first. The first list is that of the host that was asked: its containers keep their names; of
-/// others that have the same name the oldest does, and the next ones have that of their host behind theirs.
-pub(super) fn containers(mut lists: Vec<Rows<'_>>, limit: Option<usize>) -> Vec<Value> {
+/// others that have the same name the placed or else the oldest one does, and the next ones have that of their host behind theirs.
+pub(super) fn containers(mut lists: Vec<Rows<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
     let mut names: HashSet<String> = HashSet::new();
     if let Some(own) = lists.first() {
         names.extend(own.rows.iter().flat_map(names_of).map(str::to_owned));
     }
-    let mut others: Vec<(i64, &str, &mut Value)> = lists
+    let mut others: Vec<((bool, i64), &str, &mut Value)> = lists
         .iter_mut()
         .skip(1)
         .flat_map(|list| {
-            let host = list.host.name.as_str();
-            list.rows
-                .iter_mut()
-                .map(move |row| (row["Created"].as_i64().unwrap_or(0), host, row))
+            let host = list.host;
+            list.rows.iter_mut().map(move |row| {
+                let placed = row["Id"].as_str().and_then(|id| view.containers.get(id));
+                let is_placed = placed.is_some_and(|one| one.active_host() == Some(&host.id));
+                (
+                    (!is_placed, row["Created"].as_i64().unwrap_or(0)),
+                    host.name.as_str(),
+                    row,
+                )
+            })
         })
         .collect();
-    others.sort_by_key(|(created, host, _)| (*created, *host));
+    others.sort_by_key(|(rank, host, _)| (*rank, *host));
     for (_, host, row) in others {
         let Some(own) = row.get_mut("Names").and_then(Value::as_array_mut) else {
             continue;
@@ -307,7 +313,7 @@ mod tests {
                 rows: vec![row("db", 2)],
             },
         ];
-        let all = containers(lists, None);
+        let all = containers(lists, &View::default(), None);
         let names: Vec<&str> = all.iter().flat_map(names_of).collect();
         assert_eq!(names, ["/web", "/db.bb", "/db", "/web.bb"]);
         assert_eq!(all[1]["Ports"], json!([{ "IP": "192.0.2.2", "PublicPort": 80 }]));
@@ -317,6 +323,7 @@ mod tests {
                     host: &a,
                     rows: vec![row("x", 1), row("y", 2)]
                 }],
+                &View::default(),
                 Some(1)
             )
             .len(),

@@ -9,6 +9,7 @@ use berth_sdk::{DeleteOptions, SetOptions};
 use http::Method;
 use serde_json::Value;
 
+use super::find::is_stray;
 use super::head::Head;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::error::ClusterError;
@@ -106,6 +107,7 @@ impl Router {
             // The engine refuses it in its own words.
             return Ok(Route::Forward(host, target));
         }
+        let was_stray = is_stray(&self.store.snapshot(), &host, &id);
         self.claim(name).await?;
         let renamed = async {
             self.check_name(name, Some(&id)).await?;
@@ -114,8 +116,10 @@ impl Router {
                 .send(&host, (Method::POST, &target), &Value::Null, LOCAL_TIMEOUT)
                 .await?
                 .success()?;
-            self.until_recorded((&host, &id), "renamed", |one| one.name() == name)
-                .await?;
+            if !was_stray {
+                self.until_recorded((&host, &id), "renamed", |one| one.name() == name)
+                    .await?;
+            }
             Ok(Route::Respond(response.status, Value::Null))
         };
         let renamed = renamed.await;

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::request::{address_of_host, path_of_host, volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{is_user_network, network_body, shared_with};
+use crate::agent::references::PIN_PREFIX;
 use crate::error::ClusterError;
 use crate::transport::http::encode;
 
@@ -97,7 +98,7 @@ impl Router {
                 add(
                     request,
                     Tie::Container(id),
-                    format!("container {name}"),
+                    format!("{PIN_PREFIX}{name}"),
                     vec![host],
                     false,
                 );
@@ -199,7 +200,10 @@ impl Router {
 
 pub(super) fn add(request: &mut Request, tie: Tie, description: String, hosts: Vec<String>, is_soft: bool) {
     if matches!(tie, Tie::Network(_) | Tie::Container(_)) && !request.requirements.ties.insert(tie.clone()) {
-        return;
+        // A move needs every reference to a container.
+        if matches!(tie, Tie::Network(_)) || request.pins.iter().any(|pin| pin.description == description) {
+            return;
+        }
     }
     request.pins.push(Pin {
         tie,

@@ -2,11 +2,14 @@
 //! come only from a host's own socket, or from `volume create` followed by a container with a hard constraint on one host.
 
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use berth_scheduler::{Request, Tie};
+use berth_sdk::GetOptions;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use tokio::time::{sleep, timeout};
 
 use super::head::Head;
 use super::pins::{Holders, add};
@@ -17,9 +20,12 @@ use crate::transport::http::encode;
 
 /// Names that `volume create` is remembered for; beyond that all are forgotten.
 const MAX_REQUESTED: usize = 10_000;
+/// Longest wait for a quorum read; an election fits in.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 fn path(name: &str) -> String {
-    format!("/volumes/{}", encode(name))
+    format!("/volumes/{}?berth-cluster=1", encode(name))
 }
 
 /// Where the volumes of one name are.
@@ -58,7 +64,7 @@ impl Router {
         })
     }
 
-    /// Twins in use come first, then those of silent hosts, which may be in use, and then the oldest.
+    /// Twins in use come first, then those of silent hosts, which may be in use, then those with data, and then the oldest.
     async fn rank_twins(&self, name: &str, holders: Holders) -> Holders {
         let (has_twins, mut ranked) = (holders.len() > 1, Vec::new());
         for (host, volume) in holders {
@@ -66,7 +72,8 @@ impl Router {
                 && !volume.is_null()
                 && self.engines.on(&host).is_unused("volume", name).await == Ok(false);
             let created = OffsetDateTime::parse(volume["CreatedAt"].as_str().unwrap_or_default(), &Rfc3339);
-            ranked.push(((!is_used, created.ok()), (host, volume)));
+            let is_empty = volume["BerthIsEmpty"] == true;
+            ranked.push(((!is_used, is_empty, created.ok()), (host, volume)));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked.into_iter().map(|(_, holder)| holder).collect()
@@ -100,7 +107,12 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
         let host = match request["Name"].as_str().filter(|name| !name.is_empty()) {
-            Some(name) => self.find_volume(name).await?,
+            Some(name) => {
+                if !self.has_volume(name).await? {
+                    self.require_majority(name).await?;
+                }
+                self.find_volume(name).await?
+            }
             None => self.identity.id.clone(),
         };
         if let Some(name) = request["Name"].as_str() {
@@ -114,6 +126,28 @@ impl Router {
             requested.insert(name.to_owned());
         }
         Ok(Route::Forward(host, head.target.clone()))
+    }
+
+    /// Fails on a host that is cut off, which cannot know whether another host has a volume.
+    async fn require_majority(&self, name: &str) -> Result<(), ClusterError> {
+        self.store.until_synced().await;
+        self.store.require_synced()?;
+        let key = berth_scheduler::keys::of("hosts", &self.identity.id);
+        let quorum = GetOptions {
+            quorum: true,
+            ..GetOptions::default()
+        };
+        let read = async {
+            while self.store.client.get(&key, quorum).await.is_err() {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
+            ClusterError::unavailable(format!(
+                "this host does not reach a majority of the cluster's store, so another host may have the volume {name}. The \
+                 host's own socket works without the store"
+            ))
+        })
     }
 
     /// Whether a client has asked for a new volume of this name here since the last container with it.

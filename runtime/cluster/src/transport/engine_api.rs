@@ -140,9 +140,10 @@ impl Engine<'_> {
             .map(drop)
     }
 
-    /// Kills it if it runs, and keeps its volumes.
-    pub(crate) async fn remove_container(self, id: &str) -> Result<(), ClusterError> {
-        self.delete(&format!("/containers/{id}?force=1")).await
+    /// Kills it if it runs. Only anonymous volumes can go with it.
+    pub(crate) async fn remove_container(self, id: &str, with_volumes: bool) -> Result<(), ClusterError> {
+        self.delete(&format!("/containers/{id}?force=1&v={with_volumes}"))
+            .await
     }
 
     /// With `all`, also the intermediate ones.

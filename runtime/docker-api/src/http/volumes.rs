@@ -57,9 +57,20 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     json(StatusCode::OK, &list)
 }
 
-pub(crate) fn inspect(api: &Arc<Api>, name: &str) -> ApiResult {
+/// With `berth-cluster` the response says whether the volume is empty: the cluster prefers the twin that has data.
+pub(crate) async fn inspect(api: &Arc<Api>, name: &str, params: &Params) -> ApiResult {
     let volume = api.engine.volumes().find(name)?;
-    json(StatusCode::OK, &document(api, &volume))
+    let document = document(api, &volume);
+    if !params.flag("berth-cluster") {
+        return json(StatusCode::OK, &document);
+    }
+    let is_empty = match tokio::fs::read_dir(&document.mountpoint).await {
+        Ok(mut entries) => volume.options.is_empty() && matches!(entries.next_entry().await, Ok(None)),
+        Err(_) => false,
+    };
+    let mut document = serde_json::json!(document);
+    document["BerthIsEmpty"] = is_empty.into();
+    json(StatusCode::OK, &document)
 }
 
 pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiResult {

@@ -19,6 +19,9 @@ pub trait StartGate: Debug + Send + Sync {
     /// it ran when the engine was last there, and did not end well.
     fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool;
 
+    /// Whether the cluster has placed a container. One that a client has stopped then stays stopped, also with `--restart always`.
+    fn is_placed(&self, id: &str) -> bool;
+
     /// The engine has started it, or will not.
     fn passed(&self, id: &str);
 

@@ -88,6 +88,8 @@ pub(crate) struct Entry {
     pub(crate) container: Arc<Container>,
     pub(crate) life: Lifecycle,
     pub(crate) run: watch::Sender<RunState>,
+    /// It is to start with the engine, and no client has started or stopped it since.
+    pub(crate) is_due: bool,
     /// An exit that overtook the news of its launch.
     pub(crate) early_exit: Option<Ended>,
     /// What its last launch failed of; whoever waits for that launch is told.
@@ -143,6 +145,7 @@ impl Entry {
             container: Arc::new(container),
             life,
             run: watch::Sender::new(state),
+            is_due: false,
             early_exit: None,
             failed: None,
             stuck: String::new(),

@@ -90,9 +90,9 @@ pub(crate) fn recover(
             found.due.push(container.id.clone());
         }
         found.names.take(&container.name, &container.id);
-        found
-            .containers
-            .insert(container.id.clone(), Entry::new(container));
+        let mut entry = Entry::new(container);
+        entry.is_due = found.due.last() == Some(&entry.container.id);
+        found.containers.insert(entry.container.id.clone(), entry);
     }
     // Those that no record tells of.
     for id in removed {
@@ -105,13 +105,17 @@ pub(crate) fn recover(
 /// Whether a container that does not run starts with the engine. `ran`: it did when the engine was last there.
 fn is_due(container: &Container, ran: bool, actions: &Actions) -> bool {
     let (run, policy) = (&container.run, Policy::of(&container.host_config.restart_policy));
-    let gate = actions.shared.gate.as_ref().filter(|_| !run.held);
+    let gate = actions.shared.gate.as_ref();
+    if run.held {
+        let is_placed = gate.is_some_and(|gate| gate.is_placed(&container.id));
+        return !is_placed && run.started_at != 0 && policy.starts_with_engine(true, ran, run.exit_code);
+    }
     let resumes = || {
         gate.is_some_and(|gate| {
             gate.resumes(&container.id, ran && run.exit_code != 0, policy != Policy::Never)
         })
     };
-    let starts = |ran| policy.starts_with_engine(run.held, ran, run.exit_code);
+    let starts = |ran| policy.starts_with_engine(false, ran, run.exit_code);
     run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
 

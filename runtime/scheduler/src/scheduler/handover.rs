@@ -80,16 +80,18 @@ impl<'a> Round<'a, '_> {
         if let Some(bound) = group.bound() {
             return Some(bound);
         }
+        // Stopping it would remove it.
+        let mut running = group.members.iter().filter(|member| member.runs());
+        if let Some(temporary) = running.find(|member| member.observed.is_temporary) {
+            let name = if group.members.len() == 1 {
+                "it"
+            } else {
+                &temporary.observed.name
+            };
+            return Some(format!("a client waits for {name} (--rm)"));
+        }
         if !group.members.iter().any(Member::is_handed_over) {
-            let runs = group.members.iter().any(Member::runs);
-            return Some(
-                if runs {
-                    "a client waits for it (--rm)"
-                } else {
-                    "it does not run"
-                }
-                .to_owned(),
-            );
+            return Some("it does not run".to_owned());
         }
         // Moving the next replica as well could take the whole service down.
         self.troubled.iter().find_map(|other| {

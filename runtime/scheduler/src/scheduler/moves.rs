@@ -12,10 +12,10 @@ use berth_wire::cluster::{Availability, LEFT_DATA};
 use super::round::Round;
 use super::timers::Timer;
 use crate::choice::{Check, Choice, Demand};
-use crate::documents::{Placement, Plan};
+use crate::documents::{Health, Placement, Plan};
 use crate::group::{Group, Member};
 use crate::keys;
-use crate::state::State;
+use crate::state::{ContainerState, State};
 use crate::writes::Writes;
 
 /// Containers of one transaction. The store takes 100 conditions and writes; a container needs eight at most.
@@ -165,6 +165,7 @@ impl<'a> Round<'a, '_> {
         };
         let mut demand = self.demand_of(group);
         demand.filters = filters;
+        demand.filters.push(Check::has_no_stray(self.state, group));
         let failed = plans()
             .flat_map(|plan| plan.value.failed.keys())
             .map(String::as_str);
@@ -196,16 +197,27 @@ impl<'a> Round<'a, '_> {
             .chain([&member.placement.value.host]);
         let others = Check::Outside(message.to_owned(), failed.map(String::as_str).collect());
         let choice = self.choose_for(group, vec![others]);
-        if let Some(host) = choice.host.filter(|_| group.bound().is_none()) {
+        // After an aborted move these are the original containers, with their files.
+        let is_resuming = |member: &Member<'_>| member.container.state() == ContainerState::Resuming;
+        let stays = group.bound().is_some() || group.members.iter().any(is_resuming);
+        if let Some(host) = choice.host.filter(|_| !stays) {
             return self.relocate(group, host, &choice.reasons, None);
         }
         let is_due = self
             .timers
             .has_lasted(Timer::Failed(member.placement.index), RETRY);
+        // Each round over the hosts would leave volumes behind, and restart the members that do run.
+        let has_state = |member: &Member<'_>| {
+            let observed = member.observed;
+            let has_started =
+                member.container.is_settled() && member.runs() && observed.health != Health::Starting;
+            has_started || !observed.anonymous_volumes.is_empty()
+        };
+        let tries_others = !stays && !group.members.iter().any(has_state);
         // All that have failed try again at once, so that a group does not wait once for each member.
         for member in &group.members {
             match member.container.failed() {
-                Some(_) if is_due => self.retry(member),
+                Some(_) if is_due => self.retry(member, tries_others),
                 Some(failure) => {
                     let host = self.state.host_name(&member.placement.host);
                     let waits = format!("waits: {host} tries again: {}", failure.message);
@@ -216,10 +228,12 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    /// The same place under a new index is a new try.
-    fn retry(&mut self, member: &Member<'a>) {
+    /// The same place under a new index is a new try. With `tries_others`, the hosts that have failed get another one too.
+    fn retry(&mut self, member: &Member<'a>, tries_others: bool) {
         let mut plan = member.container.planned();
-        plan.failed.clear();
+        if tries_others {
+            plan.failed.clear();
+        }
         plan.waits.clear();
         let mut writes = self.writes();
         writes
@@ -261,6 +275,7 @@ impl<'a> Round<'a, '_> {
         } else if known != home
             && state.is_ready(known)
             && !Check::can_fetch(state, group, 0).excludes(known)
+            && !Check::has_no_stray(state, group).excludes(known)
             && state.availability(known) == Availability::Active
         {
             known
@@ -278,6 +293,7 @@ impl<'a> Round<'a, '_> {
             .filters
             .push(Check::Outside(String::new(), vec![group.home()]));
         demand.filters.push(Check::can_fetch(self.state, group, 0));
+        demand.filters.push(Check::has_no_stray(self.state, group));
         demand.is_standby = true;
         let Some(host) = demand.choose(self.ledger()).host else {
             self.timers.found_no_standby(placement);
@@ -375,7 +391,7 @@ impl<'a> Round<'a, '_> {
                     reasons: reasons
                         .iter()
                         .cloned()
-                        .chain(left_data(state, member, host))
+                        .chain(left_data(state, group, member, host))
                         .collect(),
                     handover: ids.clone(),
                     failed: handover.cloned().unwrap_or_default(),
@@ -439,7 +455,14 @@ fn intact_instance<'a>(member: &Member<'a>) -> Option<&'a Placement> {
 }
 
 /// A reason that names the data which does not move with a container.
-fn left_data(state: &State, member: &Member<'_>, to: &str) -> Option<String> {
+fn left_data(state: &State, group: &Group<'_>, member: &Member<'_>, to: &str) -> Option<String> {
+    // If the last move has not succeeded, the data is where that one left it.
+    let has_failed = |other: &Member<'_>| other.container.failed().is_some();
+    let container = member.container;
+    if container.is_taken() && (!container.is_settled() || group.members.iter().any(has_failed)) {
+        let mut reasons = container.planned().reasons.into_iter();
+        return reasons.find(|reason| reason.starts_with(LEFT_DATA));
+    }
     let (paths, holder) = (&member.observed.anonymous_volumes, member.container.holder()?);
     (!paths.is_empty() && holder != to).then(|| {
         format!(

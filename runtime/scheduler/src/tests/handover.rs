@@ -67,6 +67,53 @@ fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
 }
 
 #[test]
+fn the_old_instance_is_kept_if_it_does_not_start_again_either() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.run(&on("web", "a"));
+    cluster.unstartable = vec![("a", "web"), ("b", "web"), ("c", "web")];
+    drain(&mut cluster);
+    for _ in 0..3 {
+        cluster.wait(5_000);
+    }
+    assert_eq!(cluster.row("web").waits, "waits: a tries again: no start");
+    cluster.unstartable.remove(0);
+    cluster.wait(5_000);
+    assert_eq!(cluster.running("web"), ["a"]);
+    assert!(!cluster.steps.contains(&"a Remove web".to_owned()));
+}
+
+#[test]
+fn a_group_stays_while_a_temporary_member_runs() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    for name in ["web", "job"] {
+        cluster.run(&in_network(name, "a"));
+    }
+    cluster.observed("a", "job").is_temporary = true;
+    cluster.wait(0);
+    drain(&mut cluster);
+    assert_eq!(cluster.steps, [""; 0]);
+    assert_eq!(cluster.row("web").stays, "a client waits for job (--rm)");
+}
+
+#[test]
+fn a_group_that_starts_only_in_part_tries_each_host_once() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    for name in ["db", "web"] {
+        cluster.run(&in_network(name, "a"));
+    }
+    cluster.observed("a", "db").anonymous_volumes = vec!["/data".to_owned()];
+    cluster.wait(0);
+    cluster.unstartable = vec![("b", "web"), ("c", "web")];
+    cluster.lose(&["a"]);
+    for _ in 0..5 {
+        cluster.wait(5_000);
+    }
+    let creations = cluster.steps.iter().filter(|step| step.ends_with("Create db"));
+    assert_eq!(creations.count(), 2, "{:?}", cluster.steps);
+    assert!(cluster.row("db").reasons.concat().ends_with("/data stays on a"));
+}
+
+#[test]
 fn the_old_instance_runs_again_when_the_new_host_is_lost() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.run(&on("web", "a"));
@@ -142,6 +189,7 @@ fn hosts_with_faults_are_passed_over() {
     let faults = HostFaults {
         images: [("sha256:1".to_owned(), "no space".to_owned())].into(),
         unreachable: ["a".to_owned()].into(),
+        ..HostFaults::default()
     };
     cluster.set(&keys::of("faults", "c"), &faults);
     assert_eq!(cluster.run(&with("web", |_| {})), "b");

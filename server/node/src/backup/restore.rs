@@ -7,7 +7,7 @@ use crate::config::InitialCluster;
 use crate::disk::{Disk, DiskError, Identity, NewMember};
 use crate::error::BootstrapError;
 use berth_replica::{HardState, Member, Persist, Roster, SnapshotMark};
-use berth_store::{Restorer, Store};
+use berth_store::{Command, Key, Kind, Restorer, Store};
 use rustix::fs::FlockOperation;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,6 +15,8 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// The keys on which the registrations of containers hang.
+const ENGINE_LEASES: &str = "/_berth/leases";
 /// What is read of a backup at a time.
 const READ_BYTES: usize = 256 << 10;
 
@@ -100,7 +102,8 @@ pub enum RestoreError {
 /// A damaged backup, a directory that holds something, or what the disk refuses.
 pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError> {
     check_place(&options.data_dir)?;
-    let (head, digest, store) = read(file, options.skip_hash_check)?;
+    let (head, digest, mut store) = read(file, options.skip_hash_check)?;
+    end_registrations(&mut store);
     let new_member = new_member(options, &digest)?;
     let draft = draft(&options.data_dir);
     let place = |source| RestoreError::Place {
@@ -122,6 +125,24 @@ pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError>
     let parent = File::open(parent.unwrap_or(Path::new(".")));
     parent.and_then(|parent| parent.sync_all()).map_err(place)?;
     Ok(restored)
+}
+
+/// Ends the leases of engines, which then register their containers again. An engine would otherwise renew the keys of those that
+/// were removed after the backup, without knowing of them.
+fn end_registrations(store: &mut Store) {
+    let Some(key) = Key::parse(ENGINE_LEASES)
+        .ok()
+        .filter(|key| store.view().get(key, false).is_ok())
+    else {
+        return;
+    };
+    let kind = Kind::Delete {
+        key,
+        dir: true,
+        recursive: true,
+    };
+    let cluster_ms = store.cluster_ms();
+    drop(store.apply(&Command { cluster_ms, kind }));
 }
 
 fn remove(draft: &Path) -> io::Result<()> {

@@ -38,6 +38,13 @@ impl EventLoop {
         {
             return self.refuse_start(&id, failure, reply);
         }
+        let was_due = (starts || matches!(change, Change::Stop { .. }) && !self.closed) && self.take_due(&id);
+        if change == Change::StartByPolicy && !was_due {
+            return drop(reply.send(Ok(Outcome::AlreadyThere)));
+        }
+        if was_due && !starts {
+            self.cancel_start(&id);
+        }
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         let spec = &self.containers[&id].container.spec;
@@ -69,6 +76,20 @@ impl EventLoop {
             self.remove_with_volumes(&id, ticket, input);
         } else {
             self.step(&id, input);
+        }
+    }
+
+    fn take_due(&mut self, id: &str) -> bool {
+        let entry = self.containers.get_mut(id);
+        entry.is_some_and(|entry| std::mem::take(&mut entry.is_due))
+    }
+
+    /// A client stops a container that waits to start with the engine.
+    fn cancel_start(&mut self, id: &str) {
+        self.restarts(id, Restarts::hold);
+        self.settle(id);
+        if let Some(gate) = &self.actions.shared.gate {
+            gate.passed(id);
         }
     }
 

@@ -1,0 +1,109 @@
+//! The containers that a request names in links, `volumes-from` and namespace modes. By the time of a move they may have been
+//! renamed or removed, and their names given to others. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_scheduler::{Request, Tie};
+use serde_json::{Value, json};
+
+const MODES: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
+/// The description of a pin is this and the reference, as the client wrote it.
+pub(crate) const PIN_PREFIX: &str = "container ";
+
+/// The id that each outdated reference meant; none if that container was removed.
+pub(super) type Replacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
+
+/// Each reference of a request, with the id that it meant when the request was made.
+pub(super) fn resolved(request: &Request) -> impl Iterator<Item = (&str, &str)> {
+    request.pins.iter().filter_map(|pin| match &pin.tie {
+        Tie::Container(id) => Some((pin.description.strip_prefix(PIN_PREFIX)?, id.as_str())),
+        Tie::Network(_) | Tie::Volume(_) | Tie::Host => None,
+    })
+}
+
+/// The container in `NAME` or `NAME:SUFFIX`, and the suffix.
+pub(super) fn split(entry: &str) -> (&str, Option<&str>) {
+    let (name, suffix) = entry.split_once(':').unzip();
+    (name.unwrap_or(entry).trim_start_matches('/'), suffix)
+}
+
+/// Updates the body of a create request. Anonymous volumes that came from a removed container become the container's own.
+pub(super) fn replace(body: &mut Value, replacements: &Replacements<'_>, anonymous_volumes: &[String]) {
+    if replacements.is_empty() {
+        return;
+    }
+    let host = &mut body["HostConfig"];
+    for mode in MODES {
+        let name = host[mode]
+            .as_str()
+            .and_then(|mode| mode.strip_prefix("container:"));
+        if let Some(Some(id)) = name.and_then(|name| replacements.get(name)) {
+            host[mode] = json!(format!("container:{id}"));
+        }
+    }
+    replace_links(host.get_mut("Links"), replacements);
+    let has_lost_volumes = replace_entries(host.get_mut("VolumesFrom"), replacements, |id, _, mode| {
+        mode.map_or_else(|| id.to_owned(), |mode| format!("{id}:{mode}"))
+    });
+    for path in anonymous_volumes.iter().filter(|_| has_lost_volumes) {
+        body["Volumes"][path] = json!({});
+    }
+    // In a user-defined network a link to a missing name is valid: that container may come later.
+    let mut renamed = replacements.clone();
+    renamed.retain(|_, id| id.is_some());
+    let endpoints = body.pointer_mut("/NetworkingConfig/EndpointsConfig");
+    for (_, endpoint) in endpoints.and_then(Value::as_object_mut).into_iter().flatten() {
+        replace_links(endpoint.get_mut("Links"), &renamed);
+    }
+}
+
+fn replace_links(list: Option<&mut Value>, replacements: &Replacements<'_>) {
+    replace_entries(list, replacements, |id, name, alias| {
+        format!("{id}:{}", alias.unwrap_or(name))
+    });
+}
+
+/// `entry` gets the id, the old name and the suffix. Returns whether an entry was dropped.
+fn replace_entries(
+    list: Option<&mut Value>,
+    replacements: &Replacements<'_>,
+    entry: fn(&str, &str, Option<&str>) -> String,
+) -> bool {
+    let Some(list) = list.and_then(Value::as_array_mut) else {
+        return false;
+    };
+    let count = list.len();
+    list.retain_mut(|value| {
+        let (name, suffix) = split(value.as_str().unwrap_or_default());
+        match replacements.get(name) {
+            Some(Some(id)) => *value = json!(entry(id, name, suffix)),
+            Some(None) => return false,
+            None => {}
+        }
+        true
+    });
+    list.len() < count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn references_follow_renames_and_removed_ones_are_dropped() {
+        let mut body = json!({
+            "HostConfig": { "PidMode": "container:db", "IpcMode": "container:same",
+                "Links": ["db", "/db:/web/sql", "gone:old", "same"], "VolumesFrom": ["db:ro", "gone"] },
+            "NetworkingConfig": { "EndpointsConfig": { "back": { "Links": ["db:sql", "gone"] }, "front": null } },
+        });
+        let replacements = [("db", Some("1d")), ("gone", None)].into();
+        replace(&mut body, &replacements, &["/data".to_owned()]);
+        let wanted = json!({
+            "HostConfig": { "PidMode": "container:1d", "IpcMode": "container:same",
+                "Links": ["1d:db", "1d:/web/sql", "same"], "VolumesFrom": ["1d:ro"] },
+            "NetworkingConfig": { "EndpointsConfig": { "back": { "Links": ["1d:sql", "gone"] }, "front": null } },
+            "Volumes": { "/data": {} },
+        });
+        assert_eq!(body, wanted);
+    }
+}

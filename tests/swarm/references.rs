@@ -1,0 +1,67 @@
+//! Links, inherited volumes and shared namespaces survive a move, also when their targets were renamed or removed.
+
+use berth_harness::until;
+
+use crate::{PATIENCE, cluster, door, expect_why, only_on, running_on, sleeper};
+
+#[test]
+fn references_keep_their_targets_in_a_move() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 1, || {
+        sleeper(&docker, "db", "-v /data").ok();
+        docker.ok(&["create", "--name", "files", "-v", "/files", "app", "true"]);
+    });
+    sleeper(
+        &docker,
+        "web",
+        "--link db --volumes-from db:ro --volumes-from files",
+    )
+    .ok();
+    sleeper(&docker, "side", "--network container:db").ok();
+    docker.ok(&["rename", "db", "store"]);
+    docker.ok(&["rm", "files"]);
+    sleeper(&docker, "db", "-v /other --volumes-from web").ok();
+    hosts.berth(0, &["drain", "host1"]).ok();
+    assert_eq!(running_on(&hosts, 0), ["db", "side", "store", "web"]);
+    let mounts = docker.ok(&[
+        "inspect",
+        "-f",
+        "{{range .Mounts}}{{.Destination}} {{end}}",
+        "web",
+    ]);
+    let mut mounts: Vec<&str> = mounts.split_whitespace().collect();
+    mounts.sort_unstable();
+    assert_eq!(mounts, ["/data", "/files"]);
+    let address = docker.ok(&[
+        "inspect",
+        "-f",
+        "{{.NetworkSettings.Networks.bridge.IPAddress}}",
+        "store",
+    ]);
+    assert!(
+        docker
+            .ok(&["exec", "web", "grep", "-w", "db", "/etc/hosts"])
+            .starts_with(&address)
+    );
+    assert!(docker.ok(&["exec", "side", "ip", "address"]).contains(&address));
+}
+
+#[test]
+fn a_container_that_could_not_start_again_stays_on_its_host() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 1, || sleeper(&docker, "db", "")).ok();
+    sleeper(&docker, "web", "--restart always --link db").ok();
+    docker.ok(&["stop", "db"]);
+    expect_why(&hosts, 0, "web", "waits for that host: stopped container db");
+    let drained = hosts.berth(0, &["drain", "host1"]);
+    assert!(
+        drained.code == 1 && drained.stdout.contains("web stays: stopped container db"),
+        "{drained:?}"
+    );
+    docker.ok(&["start", "db"]);
+    until("the move", PATIENCE, || {
+        (running_on(&hosts, 0) == ["db", "web"]).then_some(())
+    });
+}
