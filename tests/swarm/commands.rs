@@ -32,10 +32,12 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     run_on_last(
         &docker,
         3,
-        &["removed", "stopped", "killed", "updated", "renamed"],
+        &["removed", "stopped", "killed", "started", "updated", "renamed"],
         "--stop-signal KILL",
     );
     expect_why(&hosts, 0, "renamed", "keeps its image ready");
+    docker.ok(&["stop", "started"]);
+    hosts.docker(2)[0].ok(&["network", "create", "back"]);
     // The engine of host2 is still reached, and its reports reach no majority.
     let cut = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
     shell(&hosts, 2, cut);
@@ -46,10 +48,13 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         };
         let (stop, kill) = (run("stop stopped"), run("kill killed"));
         let (update, rename) = (run("update --restart no updated"), run("rename renamed other"));
+        let (start, connect) = (run("start started"), run("network connect back updated"));
         // The host that is asked records a removal itself.
         docker.ok(&["rm", "-f", "removed"]);
         update.join().unwrap().refused("updated");
         rename.join().unwrap().refused("renamed");
+        start.join().unwrap().refused("was started");
+        connect.join().unwrap().refused("was connected");
         (stop.join().unwrap(), kill.join().unwrap())
     });
     // If the container fails over in time, it is stopped on its new host.
@@ -125,9 +130,10 @@ fn no_start_of_its_host_undoes_a_stop() {
     let mut hosts = cluster(2);
     let docker = door(&hosts, 0);
     crate::only_on(&hosts, 1, || {
-        for name in ["confirmed", "waiting", "other"] {
+        for name in ["confirmed", "waiting"] {
             sleeper(&docker, name, "--restart always").ok();
         }
+        sleeper(&docker, "other", "--restart always -l berth.single=true").ok();
     });
     docker.ok(&["stop", "confirmed"]);
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
@@ -137,10 +143,34 @@ fn no_start_of_its_host_undoes_a_stop() {
     hosts.lan.heal();
     hosts.begin(1, "host1");
     hosts.docker(1)[0].ok(&["stop", "waiting"]);
+    // A start that fails cancels nothing.
+    assert_ne!(hosts.docker(1)[0].run(&["start", "other"]).code, 0);
     hosts.begin(0, "host0");
     until("the start of the other one", PATIENCE, || {
         running_on(&hosts, 1).pop()
     });
     expect_why(&hosts, 0, "waiting", "only running containers");
     assert_eq!(running_on(&hosts, 1), ["other"]);
+}
+
+#[test]
+fn a_prune_leaves_a_container_that_a_drain_has_stopped() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    hosts.docker(1)[0].ok(&["network", "create", "back"]);
+    run_on_last(&docker, 2, &["web"], "--network back --stop-signal KILL");
+    // It ignores SIGTERM, and holds the move up.
+    run_on_last(&docker, 2, &["db"], "--network back --stop-timeout 600");
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    until("the stop of web", PATIENCE, || {
+        (running_on(&hosts, 1) == ["db"]).then_some(())
+    });
+    for at in [0, 1] {
+        hosts.docker(at)[0].ok(&["container", "prune", "-f"]);
+    }
+    hosts.docker(1)[0].ok(&["kill", "db"]);
+    until("the move", PATIENCE, || {
+        (running_on(&hosts, 0) == ["db", "web"]).then_some(())
+    });
+    docker.ok(&["rm", "-f", "db"]);
 }

@@ -152,6 +152,16 @@ services:
     });
     assert_eq!(log, "hello from the container\n");
     assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
+    // The project is taken down before its old host is back.
+    docker.ok(&["rm", "-f", "shop-web-1", "shop-db-1"]);
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    until("no network on host1", PATIENCE, || {
+        hosts.docker(1)[0]
+            .ok(&["network", "ls", "-qf", "name=shop"])
+            .is_empty()
+            .then_some(())
+    });
 }
 
 #[test]

@@ -57,6 +57,9 @@ fn a_volume_name_leads_to_its_data_from_every_host() {
     cached(&first, "host0").ok();
     let twin = cached(&first, "host2");
     assert!(twin.code == 0 && twin.stderr.contains("an empty one"), "{twin:?}");
+    second
+        .run(&["volume", "rm", "cache"])
+        .refused("has a volume cache");
     hosts.power_off(2);
     expect_lost(&hosts, 0, 2);
     first
@@ -153,4 +156,67 @@ fn an_empty_twin_never_wins_and_a_host_that_is_cut_off_makes_none() {
             .contains("may be out of date")
             .then_some(())
     });
+}
+
+#[test]
+fn a_project_goes_to_its_data_whichever_container_comes_first() {
+    let hosts = cluster(2);
+    let (docker, other) = (door(&hosts, 0), hosts.docker(1).remove(0));
+    let network = [
+        "network",
+        "create",
+        "--label",
+        "com.docker.compose.project=shop",
+        "shop_default",
+    ];
+    // What a `compose down` leaves on a host that is off.
+    other.ok(&network);
+    other.ok(&[
+        "run",
+        "--rm",
+        "-v",
+        "shop_data:/data",
+        "app",
+        "touch",
+        "/data/table",
+    ]);
+    // The host's report of its container has the volume too.
+    sleeper(&other, "marker", "").ok();
+    until("the report of host1", PATIENCE, || {
+        (crate::listed(&hosts, 0)[1]["running"] == 1).then_some(())
+    });
+    docker.ok(&network);
+    sleeper(&docker, "cache", "--network shop_default").ok();
+    sleeper(&docker, "db", "--network shop_default -v shop_data:/data").ok();
+    assert_eq!(
+        docker
+            .ok(&["network", "ls", "-qf", "name=shop_default"])
+            .lines()
+            .count(),
+        1
+    );
+}
+
+#[test]
+fn an_image_that_a_host_has_without_a_name_counts_for_moves_and_removals() {
+    let hosts = cluster(2);
+    let (docker, [first, second]) = (door(&hosts, 0), [0, 1].map(|at| hosts.docker(at).remove(0)));
+    // On host1 the image is only the parent of another one.
+    second.ok(&["create", "--name", "base", "app", "true"]);
+    second.ok(&["commit", "base", "child"]);
+    second.ok(&["rm", "base"]);
+    second.ok(&["rmi", "app"]);
+    crate::only_on(&hosts, 0, || sleeper(&docker, "web", "--restart always")).ok();
+    hosts.berth(0, &["drain", "host0"]).ok();
+    // The name stays with the older image of host1, so its copy of the newer one gets none.
+    second.ok(&["tag", "child", "site"]);
+    first.ok(&["create", "--name", "base", "app", "true"]);
+    let new = first.ok(&["commit", "-c", "ENV NEW=1", "base", "site"]);
+    docker.ok(&["run", "--rm", "site", "true"]);
+    until("a removal on both hosts", PATIENCE, || {
+        let is_reported = crate::listed(&hosts, 0)[1]["containers"] == 1;
+        is_reported.then_some(())
+    });
+    docker.ok(&["rmi", "site"]);
+    assert_ne!(second.run(&["image", "inspect", &new]).code, 0);
 }

@@ -15,12 +15,24 @@ fn references_keep_their_targets_in_a_move() {
     sleeper(
         &docker,
         "web",
-        "--link db --volumes-from db:ro --volumes-from files",
+        "--link db --link db:dropped --volumes-from db:ro --volumes-from files",
     )
     .ok();
     sleeper(&docker, "side", "--network container:db").ok();
     docker.ok(&["rename", "db", "store"]);
+    docker.ok(&[
+        "create",
+        "--name",
+        "debug",
+        "--pid",
+        "container:files",
+        "--volumes-from",
+        "web",
+        "app",
+        "true",
+    ]);
     docker.ok(&["rm", "files"]);
+    docker.ok(&["rm", "--link", "/web/dropped"]);
     sleeper(&docker, "db", "-v /other --volumes-from web").ok();
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["db", "side", "store", "web"]);
@@ -32,6 +44,12 @@ fn references_keep_their_targets_in_a_move() {
     ]);
     let mut mounts: Vec<&str> = mounts.split_whitespace().collect();
     mounts.sort_unstable();
+    assert!(
+        !docker
+            .ok(&["exec", "web", "cat", "/etc/hosts"])
+            .contains("dropped")
+    );
+    assert_eq!(crate::host_of(&docker, "debug"), 0);
     assert_eq!(mounts, ["/data", "/files"]);
     let address = docker.ok(&[
         "inspect",
@@ -62,6 +80,20 @@ fn a_container_that_could_not_start_again_stays_on_its_host() {
     );
     docker.ok(&["start", "db"]);
     until("the move", PATIENCE, || {
+        (running_on(&hosts, 0) == ["db", "web"]).then_some(())
+    });
+}
+
+#[test]
+fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 1, || sleeper(&docker, "db", "")).ok();
+    sleeper(&docker, "web", "--restart always --link db").ok();
+    sleeper(&docker, "job", "--link db").ok();
+    expect_why(&hosts, 0, "web", "keeps its image ready");
+    hosts.power_off(1);
+    until("the fail-over", PATIENCE, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
 }

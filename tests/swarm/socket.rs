@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
-use berth_harness::{Hosts, need_root, until};
+use berth_harness::{Hosts, Process, need_root, until};
 
 use crate::{PATIENCE, at_cluster, berth, cluster, door, only_on, sleeper};
 
@@ -137,4 +137,35 @@ fn a_range_of_events_that_ends_before_it_begins_is_refused() {
     door(&hosts, 0)
         .run(&["events", "--since", "1h", "--until", "2h"])
         .refused("cannot be after `until` time");
+}
+
+#[test]
+fn clients_that_leave_a_silent_container_hold_no_connection() {
+    let mut hosts = cluster(1);
+    let docker = door(&hosts, 0);
+    sleeper(&docker, "web", "").ok();
+    let pid = hosts.process(0).id();
+    let descriptors = || std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
+    let before = descriptors();
+    let attach = |number: u8| {
+        let log = hosts.path(0, &format!("attach{number}"));
+        Process::start(&mut docker.command(&["attach", "--no-stdin", "web"]), &log)
+    };
+    let mut clients: Vec<_> = (0..10).map(attach).collect();
+    let attached = [
+        "events",
+        "--since",
+        "1",
+        "--until",
+        "0s",
+        "--filter",
+        "event=attach",
+    ];
+    until("ten clients", PATIENCE, || {
+        (hosts.docker(0)[0].ok(&attached).lines().count() == 10).then_some(())
+    });
+    clients.iter_mut().for_each(Process::kill);
+    until("their connections to close", PATIENCE, || {
+        (descriptors() < before + 10).then_some(())
+    });
 }

@@ -35,6 +35,10 @@ impl StartGate for Closed {
         false
     }
 
+    fn is_needed(&self, _: &str) -> bool {
+        false
+    }
+
     fn passed(&self, _: &str) {}
 
     fn deadline(&self, _: &str) -> Option<Duration> {

@@ -163,6 +163,10 @@ impl StartGate for Gate {
         self.0.is_placed(id)
     }
 
+    fn is_needed(&self, id: &str) -> bool {
+        self.0.is_needed(id)
+    }
+
     fn passed(&self, id: &str) {
         self.0.passed(id);
     }

@@ -6,8 +6,9 @@ mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
-use berth_sdk::{EtcdClient, GetOptions, MembersError, SdkError};
+use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::PlacementRow;
 use berth_wire::etcd::Node;
 
@@ -21,6 +22,9 @@ use berth_discovery::announce::{
 use berth_discovery::reach::{Leads, on_bridges_of};
 use explain::{Evidence, explain};
 
+/// Longest wait for a quorum read.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Says why. Exit code 0 when something is found under the name, 1 when nothing is.
 pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Outcome {
     let placed = placement::ask(global, &args.service).await;
@@ -29,8 +33,8 @@ pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Ou
     }
     let evidence = gather(global, session.client(), &args, placed.as_ref()).await?;
     let explanation = explain(&evidence);
-    if matches!(session.client().leader().await, Err(MembersError::Unanswered(_))) {
-        note("the member that was asked has no leader, so this may be out of date");
+    if !has_majority(session.client(), &evidence.prefix).await {
+        note("the member that was asked reaches no majority of the store, so this may be out of date");
     }
     if session.is_json() {
         let mut document = serde_json::to_value(&explanation)?;
@@ -42,6 +46,17 @@ pub(crate) async fn why(global: &Global, session: &Session, args: WhyArgs) -> Ou
         print(&explanation.text(&evidence.now))?;
     }
     Ok(if explanation.found { 0 } else { FAILED })
+}
+
+async fn has_majority(store: &EtcdClient, prefix: &str) -> bool {
+    let quorum = GetOptions {
+        quorum: true,
+        ..GetOptions::default()
+    };
+    // Whether the key exists does not matter.
+    let key = format!("{prefix}/{CHANGES}/-");
+    let read = tokio::time::timeout(QUORUM_TIMEOUT, store.get(&key, quorum)).await;
+    matches!(read, Ok(Ok(_) | Err(SdkError::Store { status: ..500, .. })))
 }
 
 /// Asks the store, and the engine if one answers.

@@ -199,6 +199,12 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.records.get(id).is_some())
     }
 
+    /// Whether one of this host's containers moves or waits for its start, so that a prune must leave it.
+    #[must_use]
+    pub fn is_needed(&self, id: &str) -> bool {
+        self.joined().is_some_and(|joined| joined.agent.is_needed(id))
+    }
+
     /// The engine has started that container, or will not.
     pub fn passed(&self, id: &str) {
         if let Some(joined) = self.joined() {

@@ -271,6 +271,7 @@ impl Router {
             ("POST", [kind, "prune"]) if *kind != "build" || lists::names_node(head) => self.prune(head),
             ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
+            ("POST", ["containers", reference, "start" | "restart"]) => self.start(head, reference).await,
             ("POST", ["containers", reference, "stop"]) => self.stop(head, reference).await,
             ("POST", ["containers", reference, "kill"]) if commands::is_sigkill(head) => {
                 self.stop(head, reference).await
@@ -305,11 +306,11 @@ impl Router {
                 Ok(Route::Forward(host, head.target.clone()))
             }
             (_, ["exec", id, ..]) => Ok(Route::Forward(self.find_exec(id).await?, head.target.clone())),
-            // Of twins, this host's own is removed: it may be the empty one.
-            ("DELETE", ["volumes", name]) if self.has_volume(name).await? => own(),
+            ("DELETE", ["volumes", name]) => self.remove_volume(head, name).await,
             (_, ["volumes", name, ..]) => {
                 Ok(Route::Forward(self.find_volume(name).await?, head.target.clone()))
             }
+            ("DELETE", ["networks", name]) => self.remove_network(head, name).await,
             (_, ["networks", name, ..]) if *name != "create" => {
                 Ok(Route::Forward(self.find_network(name).await, head.target.clone()))
             }

@@ -101,7 +101,7 @@ impl<'a> Demand<'a> {
     }
 
     /// Hosts that the client's host can reach come first, and then those that all can reach.
-    fn reachable(&self, state: &'a State) -> [Check<'a>; 2] {
+    pub(crate) fn reachable(&self, state: &'a State) -> [Check<'a>; 2] {
         [true, false].map(|is_of_client| {
             let counts = |host: &str| {
                 state.is_ready(host)

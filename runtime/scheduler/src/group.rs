@@ -82,6 +82,13 @@ impl<'a> Group<'a> {
         })
     }
 
+    /// A running member with `--rm`: a planned move would stop it, and so remove it.
+    pub(crate) fn temporary(&self) -> Option<&Member<'a>> {
+        self.members
+            .iter()
+            .find(|member| member.runs() && member.observed.is_temporary)
+    }
+
     /// Its host has made all of them.
     pub(crate) fn is_settled(&self) -> bool {
         let home = self.home();
@@ -91,6 +98,25 @@ impl<'a> Group<'a> {
 
     pub(crate) fn fails_over(&self) -> bool {
         self.members.iter().any(Member::fails_over)
+    }
+
+    /// The members that a fail-over starts: those that fail over, and the running ones that they name, directly or not.
+    pub(crate) fn started_by_fail_over(&self) -> BTreeSet<&'a str> {
+        let mut open: Vec<&Member<'a>> = self.members.iter().filter(|member| member.fails_over()).collect();
+        let mut started = BTreeSet::new();
+        while let Some(member) = open.pop() {
+            if started.insert(member.id) {
+                let named = member
+                    .observed
+                    .requirements
+                    .ties
+                    .iter()
+                    .filter_map(Tie::container);
+                let named = named.filter_map(|id| self.members.iter().find(|other| other.id == id));
+                open.extend(named.filter(|other| other.runs()));
+            }
+        }
+        started
     }
 }
 

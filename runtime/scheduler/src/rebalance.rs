@@ -25,7 +25,11 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
         .collect();
     let mut movable: BTreeMap<&str, Vec<Group<'_>>> = BTreeMap::new();
     for group in groups(state.containers.iter()) {
-        if group.is_settled() && group.fails_over() && group.bound().is_none() && state.is_ready(group.home())
+        if group.is_settled()
+            && group.fails_over()
+            && group.temporary().is_none()
+            && group.bound().is_none()
+            && state.is_ready(group.home())
         {
             movable.entry(group.home()).or_default().push(group);
         }
@@ -50,14 +54,7 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
             .iter()
             .filter(|(_, count)| **count + size < full)
             .map(|(host, _)| *host);
-        let mut demand = Demand::new(
-            &ledger,
-            group.members.iter().map(|member| (member.id, member.container)),
-        );
-        demand
-            .filters
-            .push(Check::Among(String::new(), emptier.collect()));
-        let Some(to) = demand.choose(&ledger).host else {
+        let Some(to) = target(&ledger, &group, emptier.collect()) else {
             continue;
         };
         counts.insert(from, full.saturating_sub(size));
@@ -77,4 +74,20 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
         });
     }
     moves
+}
+
+/// Nothing has to move, so a host that would do only in an emergency is no target.
+fn target<'a>(ledger: &Ledger<'a>, group: &Group<'a>, emptier: Vec<&'a str>) -> Option<&'a str> {
+    let state = ledger.state;
+    let mut demand = Demand::new(
+        ledger,
+        group.members.iter().map(|member| (member.id, member.container)),
+    );
+    demand.filters = demand.reachable(state).into();
+    demand.filters.extend([
+        Check::Among(String::new(), emptier),
+        Check::can_fetch(state, group, 0),
+        Check::has_no_stray(state, group),
+    ]);
+    demand.choose(ledger).host
 }

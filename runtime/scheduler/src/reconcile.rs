@@ -8,6 +8,7 @@
 //! ```
 
 mod handover;
+mod report_order;
 mod start_order;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -370,6 +371,9 @@ impl Agent<'_> {
             && !is_stale_failure
         {
             return (is_due && self.may_start(state, local, id, container)).then_some(Step::Start);
+        }
+        if report_order::must_wait(state, local, (id, container), &observed) {
+            return None;
         }
         // On condition of the last report: one that arrives late would say that a running container was never started.
         let report = Report {

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::documents::{
     AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Order, Placement,
-    Plan, Rejection, Report, Request, Requirements, Role, RunState, Upload,
+    Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Upload,
 };
 
 /// A document with the index of the write that made it.
@@ -124,6 +124,16 @@ impl Container {
         } else {
             self.holder()
         }
+    }
+
+    /// Whether another host would start it, if its own were lost while it runs.
+    #[must_use]
+    pub fn restarts_elsewhere(&self) -> bool {
+        let reschedule = self.request.as_ref().map(|request| request.reschedule);
+        self.observed().is_some_and(|observed| {
+            let is_free = observed.requirements.bound.is_none() && reschedule != Some(Reschedule::Never);
+            is_free && (observed.restarts || reschedule == Some(Reschedule::Always))
+        })
     }
 
     /// Whether it is between two hosts or about to start on the new one, and nothing has failed.

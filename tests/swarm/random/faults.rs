@@ -108,12 +108,12 @@ impl World {
                     .iter()
                     .find(|row| row["host"]["name"] == format!("host{at}"));
                 match (own.is_empty(), listed) {
-                    (true, None) => self.join(at, through),
+                    (true, None) => self.join(at, through, false),
                     (true, Some(_)) => {
                         drop(self.command(through, OWN, &["hosts", "rm", &format!("host{at}")]))
                     }
                     (false, None) => drop(self.command(at, OWN, &["leave", "--force"])),
-                    (false, Some(_)) => _ = self.outside.remove(&at),
+                    (false, Some(_)) => self.join(at, through, true),
                 }
                 (!self.outside.contains(&at)).then_some(())
             });

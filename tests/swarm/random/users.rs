@@ -116,7 +116,7 @@ impl World {
             .copied()
             .find(|other| !self.powered_off.contains(other))
         {
-            self.join(other, at);
+            self.join(other, at, false);
         } else if self.outside.len() + 1 < usize::from(self.count) {
             let left = self.command(at, OWN, &["leave"]);
             if !left.stderr.contains("the host stays in its cluster") {
@@ -125,12 +125,15 @@ impl World {
         }
     }
 
-    pub(super) fn join(&mut self, at: u8, through: u8) {
+    /// With `accepts_member` the cluster still lists the host, so it is in it if it says so too.
+    pub(super) fn join(&mut self, at: u8, through: u8, accepts_member: bool) {
         let line = self.query(through, OWN, &["up"]);
         let Some(token) = line.stdout.split_whitespace().last().filter(|_| line.code == 0) else {
             return;
         };
-        if self.command(at, OWN, &["join", "--drop-keys", token]).code == 0 {
+        // It waits for a `leave` that is still at work after its client has given up.
+        let joined = self.command(at, OWN, &["join", "--drop-keys", token]);
+        if joined.code == 0 || accepts_member && joined.stderr.contains("already") {
             self.outside.remove(&at);
         }
     }

@@ -4,6 +4,9 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
 use serde_json::{Map, Value};
 
+/// The label that Compose puts on the containers, networks and volumes of a project.
+pub(crate) const COMPOSE_PROJECT: &str = "com.docker.compose.project";
+
 /// Networks that every host has.
 const USUAL_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
 

@@ -110,6 +110,14 @@ impl AgentState {
         })
     }
 
+    /// Whether a placed container may be stopped only because it moves, or waits for its start.
+    pub(crate) fn is_needed(&self, id: &str) -> bool {
+        let view = self.store.snapshot();
+        let placed = view.containers.get(id);
+        let is_underway = placed.is_some_and(|one| one.is_moving() || one.failed().is_some());
+        self.records.get(id).is_some() && (is_underway || !view.is_known || self.records.is_starting(id))
+    }
+
     /// The engine has started that container, or will not.
     pub(crate) fn passed(&self, id: &str) {
         self.interrupted.remove(id);

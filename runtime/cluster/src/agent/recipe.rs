@@ -20,6 +20,14 @@ pub(super) struct Changes {
     pub(super) networks: BTreeMap<String, Value>,
     /// The port of the host that the engine chose for a port of the container, as `32768/tcp`.
     pub(super) ports: BTreeMap<String, String>,
+    /// The aliases of the links in the default network that `rm --link` has left; none if the request has no such links.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) links: Option<Vec<String>>,
+}
+
+/// The alias of a link, which is `NAME`, `NAME:ALIAS` or `/NAME:/PARENT/ALIAS`.
+pub(super) fn alias(link: &str) -> &str {
+    link.rsplit([':', '/']).next().unwrap_or(link)
 }
 
 impl Changes {
@@ -29,6 +37,15 @@ impl Changes {
             body["HostConfig"][name] = value.clone();
         }
         self.apply_networks(body);
+        let asked = body
+            .pointer_mut("/HostConfig/Links")
+            .and_then(Value::as_array_mut);
+        if let Some((asked, left)) = asked.zip(self.links.as_ref()) {
+            asked.retain(|link| {
+                left.iter()
+                    .any(|kept| kept == alias(link.as_str().unwrap_or_default()))
+            });
+        }
         for (inner, port) in self.ports.iter().filter(|_| keeps_ports) {
             let number = port.split('/').next().unwrap_or_default();
             let bindings = &mut body["HostConfig"]["PortBindings"][inner];
@@ -83,6 +100,7 @@ mod tests {
             host_config: json!({ "Memory": 7 }),
             endpoints: [("back".to_owned(), json!({ "Aliases": ["db"] }))].into(),
             networks: BTreeMap::new(),
+            links: None,
             ports: [("80/tcp", "4000/tcp"), ("53/udp", "4001/udp")]
                 .map(|(a, b)| (a.to_owned(), b.to_owned()))
                 .into(),

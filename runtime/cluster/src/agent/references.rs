@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use berth_scheduler::{Request, Tie};
 use serde_json::{Value, json};
 
-const MODES: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
+/// Each with the value that gives a namespace of its own to a container whose donor was removed. Only a stopped one moves then.
+const MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
 /// The description of a pin is this and the reference, as the client wrote it.
 pub(crate) const PIN_PREFIX: &str = "container ";
 
@@ -33,12 +34,14 @@ pub(super) fn replace(body: &mut Value, replacements: &Replacements<'_>, anonymo
         return;
     }
     let host = &mut body["HostConfig"];
-    for mode in MODES {
+    for (mode, own) in MODES {
         let name = host[mode]
             .as_str()
             .and_then(|mode| mode.strip_prefix("container:"));
-        if let Some(Some(id)) = name.and_then(|name| replacements.get(name)) {
-            host[mode] = json!(format!("container:{id}"));
+        match name.and_then(|name| replacements.get(name)) {
+            Some(Some(id)) => host[mode] = json!(format!("container:{id}")),
+            Some(None) => host[mode] = json!(own),
+            None => {}
         }
     }
     replace_links(host.get_mut("Links"), replacements);
@@ -92,14 +95,14 @@ mod tests {
     #[test]
     fn references_follow_renames_and_removed_ones_are_dropped() {
         let mut body = json!({
-            "HostConfig": { "PidMode": "container:db", "IpcMode": "container:same",
+            "HostConfig": { "NetworkMode": "container:gone", "PidMode": "container:db", "IpcMode": "container:same",
                 "Links": ["db", "/db:/web/sql", "gone:old", "same"], "VolumesFrom": ["db:ro", "gone"] },
             "NetworkingConfig": { "EndpointsConfig": { "back": { "Links": ["db:sql", "gone"] }, "front": null } },
         });
         let replacements = [("db", Some("1d")), ("gone", None)].into();
         replace(&mut body, &replacements, &["/data".to_owned()]);
         let wanted = json!({
-            "HostConfig": { "PidMode": "container:1d", "IpcMode": "container:same",
+            "HostConfig": { "NetworkMode": "none", "PidMode": "container:1d", "IpcMode": "container:same",
                 "Links": ["1d:db", "1d:/web/sql", "same"], "VolumesFrom": ["1d:ro"] },
             "NetworkingConfig": { "EndpointsConfig": { "back": { "Links": ["1d:sql", "gone"] }, "front": null } },
             "Volumes": { "/data": {} },

@@ -8,7 +8,7 @@ use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
 
 use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
-use super::recipe::Changes;
+use super::recipe::{Changes, alias};
 
 /// What `docker update` changes.
 const UPDATED: [&str; 11] = [
@@ -56,6 +56,7 @@ pub(super) fn status_of(
         endpoints: endpoints(seen),
         networks: known.collect(),
         ports: chosen.clone(),
+        links: links(seen, request),
     };
     let anonymous = seen
         .mounts
@@ -80,6 +81,16 @@ pub(super) fn status_of(
     }
 }
 
+fn links(seen: &ContainerInspect, request: &Request) -> Option<Vec<String>> {
+    let asked = &request.create["HostConfig"];
+    let is_default = matches!(
+        asked["NetworkMode"].as_str().unwrap_or_default(),
+        "" | "default" | "bridge"
+    );
+    let left = seen.host_config.links.iter().flatten();
+    (is_default && !asked["Links"][0].is_null()).then(|| left.map(|link| alias(link).to_owned()).collect())
+}
+
 fn health(seen: &ContainerInspect) -> Health {
     let check = seen.state.health.as_ref().filter(|_| seen.state.running);
     match check.map(|health| health.status.as_str()) {
@@ -91,9 +102,12 @@ fn health(seen: &ContainerInspect) -> Health {
     }
 }
 
-/// Whether a report has everything that `docker update` has changed of a container.
+/// Whether a report has everything that `docker update`, `network connect` and `disconnect` have changed of a container.
 pub(crate) fn is_reported(seen: &ContainerInspect, observed: &ContainerStatus) -> bool {
     observed.changes["host_config"] == pick(&json!(seen.host_config), &UPDATED)
+        && observed.changes["endpoints"]
+            .as_object()
+            .is_some_and(|endpoints| endpoints.keys().eq(seen.network_settings.networks.keys()))
 }
 
 /// A named volume or a path of the host that a container has mounted. It may have inherited it from one that is gone by now.

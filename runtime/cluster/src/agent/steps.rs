@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::{Container, Request};
+use berth_scheduler::{Container, Request, State};
 use serde_json::Value;
 
-use super::documents::networks_of;
+use super::documents::{COMPOSE_PROJECT, networks_of};
 use super::recipe::Changes;
 use super::references::{self, Replacements};
 use super::{AgentState, images};
@@ -118,6 +118,19 @@ pub(crate) async fn ensure_network(
     if engine.network(id).await?.is_some() || engine.create_network(id, body).await.is_ok() {
         return Ok(());
     }
+    // `compose down` leaves a project's network on a host that is off.
+    let project = &body["Labels"][COMPOSE_PROJECT];
+    if let Some(old) = engine.network(body["Name"].as_str().unwrap_or_default()).await?
+        && project.is_string()
+        && old["Labels"][COMPOSE_PROJECT] == *project
+        && let Some(old) = old["Id"].as_str()
+        && engine.is_unused("network", old).await?
+    {
+        drop(engine.remove_network(old).await);
+        if engine.create_network(id, body).await.is_ok() {
+            return Ok(());
+        }
+    }
     let mut body = body.clone();
     body["IPAM"] = Value::Null;
     // Another host may not have what stands in the way here.
@@ -145,7 +158,7 @@ pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterErro
 }
 
 /// Stops and removes a container, with the networks that it leaves empty. Its anonymous volumes stay, unless it was created for a
-/// planned move that is being aborted. An evicted one may have served clients behind a partition.
+/// planned move that is being aborted and no process can have written to them.
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(seen) = engine.container(id).await? {
@@ -160,17 +173,39 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
             view.containers.get(id).is_some_and(|one| host(one) != Some(own))
         };
         let is_aborted = is_staged && is_elsewhere(Container::holder);
+        // A project that was taken down meanwhile could not remove its networks here.
+        let is_down = !view.containers.contains_key(id) && seen.config.labels.contains_key(COMPOSE_PROJECT);
         let has_moved = is_aborted || is_elsewhere(Container::host);
-        engine
-            .remove_container(id, is_aborted && view.eviction(own, id).is_none())
-            .await?;
-        for (_, network) in networks_of(&seen).filter(|_| has_moved) {
-            remove_if_unused(agent, network).await;
+        let is_unused = is_aborted && seen.state.status == "created" && !shares_volumes(&view, id);
+        engine.remove_container(id, is_unused).await?;
+        for (_, network) in networks_of(&seen) {
+            let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT].is_string();
+            if has_moved
+                || is_down
+                    && engine
+                        .network(network)
+                        .await
+                        .ok()
+                        .flatten()
+                        .is_some_and(is_of_project)
+            {
+                remove_if_unused(agent, network).await;
+            }
         }
         let name = seen.name.trim_start_matches('/');
         tracing::info!(container = name, "removed: the cluster has moved or removed it");
     }
     agent.records.remove(id).await
+}
+
+/// Whether a container has `volumes-from`, or may be the target of another one's.
+fn shares_volumes(state: &State, id: &str) -> bool {
+    let requests = state
+        .containers
+        .iter()
+        .filter_map(|(heir, one)| Some((heir, one.request.as_ref()?)));
+    let mut heirs = requests.filter(|(_, request)| !request.create["HostConfig"]["VolumesFrom"][0].is_null());
+    heirs.any(|(heir, request)| heir == id || references::resolved(request).any(|(_, target)| target == id))
 }
 
 /// Removes a network that has gone to another host, unless a container here names it.

@@ -1,5 +1,6 @@
 //! Reports the containers, images and load of this host. Other hosts use the report while this one is down.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,7 +96,16 @@ async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, Cluster
 
 async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
     let engine = agent.engines.local();
-    let (images, networks) = (engine.images(false).await?, engine.networks().await?);
+    let (mut images, networks) = (engine.images(false).await?, engine.networks().await?);
+    // A placed container's image may be only the parent of another one here. Those come last, in case of the limit.
+    let listed: BTreeSet<String> = images.iter().map(|image| image.id.clone()).collect();
+    images.extend(
+        engine
+            .images(true)
+            .await?
+            .into_iter()
+            .filter(|image| !listed.contains(&image.id)),
+    );
     let volumes = engine.volume_names().await?.into_iter();
     let networks = networks
         .into_iter()

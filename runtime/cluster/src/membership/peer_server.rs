@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
+use tokio_rustls::server::TlsStream;
 
 use crate::error::ClusterError;
 use crate::identity::Identity;
@@ -38,6 +40,8 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 const JOINING: Duration = Duration::from_secs(20);
 /// Pause after an accept that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a silent connection is checked for having been reset.
+const RESET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest request to join.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 
@@ -203,12 +207,24 @@ impl PeerServer {
     }
 }
 
-/// Both directions, each to its end.
+/// Both directions, each to its end. A caller that has closed its half and then gone is noticed only by TCP's keepalive.
 async fn pipe(
-    caller: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    caller: &mut TlsStream<TcpStream>,
     mut behind: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    copy_bidirectional(caller, &mut behind).await.map(drop)
+    let socket = std::net::TcpStream::from(caller.get_ref().0.as_fd().try_clone_to_owned()?);
+    let reset = async {
+        loop {
+            sleep(RESET_POLL_INTERVAL).await;
+            if let Some(error) = socket.take_error()? {
+                return Err(error);
+            }
+        }
+    };
+    tokio::select! {
+        copied = copy_bidirectional(caller, &mut behind) => copied.map(drop),
+        reset = reset => reset,
+    }
 }
 
 async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ClusterError> {

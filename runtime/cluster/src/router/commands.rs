@@ -1,10 +1,11 @@
-//! `stop`, `kill`, `rm` and `update` of placed containers. They succeed only once the store has recorded them, so that no move undoes them
+//! Commands that change placed containers. They succeed only once the store has recorded them, so that no move undoes them
 //! and the client's next container finds the name, the ports and the memory free.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Container, ContainerState, RunState, retire};
+use berth_scheduler::{Container, ContainerState, ContainerStatus, RunState, retire};
+use berth_wire::docker::ContainerInspect;
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -23,6 +24,8 @@ const ENGINE_TIMEOUT: Duration = Duration::from_secs(86_400);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the container's host has to report a change, before this host records or repeats it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the engine is asked while its report is awaited.
+const INSPECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a write that met a concurrent change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -113,6 +116,8 @@ impl Router {
                 .await
                 .unwrap_or_else(|_| Err(self.unrecorded(&host, "stopped")))
             {
+                // It has not moved, but was removed.
+                Ok(()) if has_left && !status.is_success() => return Ok(respond(&response)),
                 Ok(()) => return Ok(Route::Respond(status, Value::Null)),
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => sleep(5 * RETRY_INTERVAL).await,
@@ -132,9 +137,20 @@ impl Router {
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
-        let target = head.with_segment(1, &id);
+        self.change((host, &id), head.with_segment(1, &id), body, "updated")
+            .await
+    }
+
+    /// Sends a request that changes the settings or the networks of a container.
+    pub(super) async fn change(
+        &self,
+        (host, id): (String, &str),
+        target: String,
+        body: &[u8],
+        done: &str,
+    ) -> Result<Route, ClusterError> {
         // The engine has the error message for a body that is no object.
-        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, &id), serde_json::from_slice(body))
+        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, id), serde_json::from_slice(body))
         else {
             return Ok(Route::Forward(host, target));
         };
@@ -143,13 +159,58 @@ impl Router {
             .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            let updated = self.engines.on(&host).container(&id).await.ok().flatten();
-            let updated = updated.ok_or_else(|| self.unrecorded(&host, "updated"))?;
-            let is_updated =
-                |one: &Container| one.observed().is_some_and(|facts| is_reported(&updated, facts));
-            self.until_recorded((&host, &id), "updated", is_updated).await?;
+            self.until_reported((&host, id), done, is_reported).await?;
         }
         Ok(respond(&response))
+    }
+
+    /// `start` and `restart`. Only a container that the store knows to run fails over.
+    pub(super) async fn start(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
+        let (host, id) = self.find_container(reference).await?;
+        let target = head.with_segment(1, &id);
+        let fails_over = self.placed(&id).is_some_and(|one| one.restarts_elsewhere());
+        if !fails_over || !self.is_placed(&host, &id) || head.has_body() {
+            return Ok(Route::Forward(host, target));
+        }
+        let response = self
+            .engines
+            .send(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
+            .await?;
+        if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
+            let is_known = |seen: &ContainerInspect, status: &ContainerStatus| {
+                status.run_state == RunState::Running || !seen.state.running
+            };
+            self.until_reported((&host, &id), "started", is_known).await?;
+        }
+        Ok(respond(&response))
+    }
+
+    /// Waits until the store's report agrees with the engine. That is asked again and again: other clients change things too.
+    async fn until_reported(
+        &self,
+        (host, id): (&str, &str),
+        done: &str,
+        agrees: impl Fn(&ContainerInspect, &ContainerStatus) -> bool,
+    ) -> Result<(), ClusterError> {
+        let reported = async {
+            loop {
+                let seen = self.engines.on(host).container(id).await;
+                let seen = seen.map_err(|_| self.unrecorded(host, done))?;
+                let is_done = |one: &Container| {
+                    seen.as_ref()
+                        .zip(one.observed())
+                        .is_some_and(|(seen, status)| agrees(seen, status))
+                };
+                if let Ok(result) =
+                    timeout(INSPECT_INTERVAL, self.until_recorded((host, id), done, is_done)).await
+                {
+                    return result;
+                }
+            }
+        };
+        timeout(RECORD_TIMEOUT, reported)
+            .await
+            .unwrap_or_else(|_| Err(self.unrecorded(host, done)))
     }
 
     /// A container that moves, or whose host is silent, is removed in the store; its host removes it when it sees that.

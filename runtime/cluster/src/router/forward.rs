@@ -34,15 +34,18 @@ pub(super) async fn forward(
     is_upgrade: bool,
 ) -> io::Result<()> {
     engine.write_all(head).await?;
+    let disconnected = disconnected(client)?;
     if is_upgrade {
         let ((mut from_client, to_client), (from_engine, mut to_engine)) = (client.split(), split(engine));
         let upload = async {
             copy(&mut from_client, &mut to_engine).await?;
-            to_engine.shutdown().await
+            to_engine.shutdown().await?;
+            // The process may never write again, which would show that the client is gone.
+            disconnected.await;
+            Err::<(), _>(io::Error::from(io::ErrorKind::BrokenPipe))
         };
         return tokio::try_join!(upload, download(from_engine, to_client)).map(drop);
     }
-    let disconnected = disconnected(client)?;
     tokio::select! {
         copied = copy_bidirectional(client, &mut engine) => copied.map(drop),
         () = disconnected => Ok(()),

@@ -86,6 +86,10 @@ impl Head {
         }
     }
 
+    pub(super) fn has_body(&self) -> bool {
+        self.content_length() > 0 || self.header("transfer-encoding").is_some()
+    }
+
     fn content_length(&self) -> usize {
         let length = self
             .header("content-length")

@@ -78,9 +78,38 @@ impl Router {
             }
         }
         match removed {
-            Some(removed) => Route::json(&removed),
+            Some(removed) => {
+                for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
+                    self.remove_unnamed_copies(id).await;
+                }
+                Route::json(&removed)
+            }
             // This host's engine says that there is none.
             None => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
+        }
+    }
+
+    /// Placement copies an image without its name if that means another image on the host. An engine keeps one that is in use.
+    async fn remove_unnamed_copies(&self, id: &str) {
+        let view = self.store.snapshot();
+        let mut requests = view.containers.values().filter_map(|one| one.request.as_ref());
+        if requests.any(|request| request.image.id == id) {
+            return;
+        }
+        for host in view
+            .hosts
+            .keys()
+            .filter(|host| view.is_ready(host) && view.has_image(host, id))
+        {
+            let copy = self.engines.on(host).image(id).await.ok().flatten();
+            if copy.is_some_and(|copy| copy.repo_tags.is_empty()) {
+                let target = format!("/images/{id}");
+                drop(
+                    self.engines
+                        .send(host, (Method::DELETE, &target), &Value::Null, LOCAL_TIMEOUT)
+                        .await,
+                );
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_wire::cluster::Inventory;
 use serde_json::Value;
 
 use super::head::Head;
@@ -9,6 +10,7 @@ use super::{Route, Router};
 use crate::agent::documents::{is_user_network, network_body};
 use crate::agent::steps::{ensure_network, remove_if_unused};
 use crate::error::ClusterError;
+use crate::transport::http::encode;
 
 impl Router {
     /// `network connect` and `disconnect`.
@@ -23,8 +25,13 @@ impl Router {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         };
         let (host, id) = self.find_container(reference).await?;
+        let done = if head.segments().last().is_some_and(|action| action == "connect") {
+            "connected"
+        } else {
+            "disconnected"
+        };
         if host == self.identity.id {
-            return Ok(Route::Forward(host, head.target.clone()));
+            return self.change((host, &id), head.target.clone(), body, done).await;
         }
         let engine = self.engines.on(&host);
         if id != reference && engine.container(reference).await?.is_none() {
@@ -48,6 +55,29 @@ impl Router {
             ensure_network(&self.agent, &host, network_id, &network_body(&here)).await?;
             remove_if_unused(&self.agent, network_id).await;
         }
-        Ok(Route::Forward(host, head.target.clone()))
+        self.change((host, &id), head.target.clone(), body, done).await
+    }
+
+    /// `network rm`. One that only a silent host has is not "not found".
+    pub(super) async fn remove_network(
+        self: &Arc<Self>,
+        head: &Head,
+        name: &str,
+    ) -> Result<Route, ClusterError> {
+        let has = |inventory: &Inventory| {
+            inventory
+                .networks
+                .iter()
+                .any(|(id, known)| id == name || known == name)
+        };
+        let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
+        match holders.into_iter().next() {
+            Some((host, Value::Null)) => Err(ClusterError::unavailable(format!(
+                "network {name} is on {}, which does not answer",
+                self.store.snapshot().host_name(&host)
+            ))),
+            Some((host, _)) => Ok(Route::Forward(host, head.target.clone())),
+            None => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
+        }
     }
 }

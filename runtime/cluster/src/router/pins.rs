@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::request::{address_of_host, path_of_host, volumes};
 use super::{RESPONSE_TIMEOUT, Router};
-use crate::agent::documents::{is_user_network, network_body, shared_with};
+use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body, shared_with};
 use crate::agent::references::PIN_PREFIX;
 use crate::error::ClusterError;
 use crate::transport::http::encode;
@@ -187,11 +187,17 @@ impl Router {
         if !network.is_null() {
             request.networks.insert(id.clone(), network_body(&network));
         }
+        // A project's first container takes the network along, and the later ones need their volumes.
+        let project = network["Labels"][COMPOSE_PROJECT].as_str().filter(|_| is_soft);
+        let with_data = match project {
+            Some(project) => self.host_of_project(project).await,
+            None => None,
+        };
         add(
             request,
             Tie::Network(id),
             format!("network {name}"),
-            vec![host],
+            vec![with_data.unwrap_or(host)],
             is_soft,
         );
         Ok(())

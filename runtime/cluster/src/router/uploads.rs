@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 
 use super::head::Head;
 use super::{Route, Router};
+use crate::agent::documents::COMPOSE_PROJECT;
 use crate::error::ClusterError;
 use crate::state::commit::CommitOutcome;
 
@@ -20,7 +21,7 @@ const MAX_UPLOAD_BYTES: usize = 512 << 10;
 
 /// How many more bytes are kept for a container; none unless it is Compose's and has not been started.
 fn remaining_bytes(container: &Container) -> Option<usize> {
-    let is_compose = container.request.as_ref()?.create["Labels"]["com.docker.compose.project"].is_string();
+    let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT].is_string();
     let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());
     let used: usize = uploads.map(|upload| upload.archive.len() / 4 * 3).sum();
     (is_compose && container.run_state() == RunState::Created).then(|| MAX_UPLOAD_BYTES.saturating_sub(used))

@@ -79,7 +79,20 @@ impl Router {
         ranked.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    pub(super) async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {
+    /// The host that has the data of a Compose project, going by the names that Compose gives to volumes. None if no other host has
+    /// reported such a volume.
+    pub(super) async fn host_of_project(self: &Arc<Self>, project: &str) -> Option<String> {
+        let (view, prefix) = (self.store.snapshot(), format!("{project}_"));
+        let others = view.status.iter().filter(|(host, _)| **host != self.identity.id);
+        let mut names = others.flat_map(|(_, status)| &status.inventory.volumes);
+        let name = names.find(|name| name.starts_with(&prefix))?;
+        let Ok(Location::Hosts(holders)) = self.locate_volume(name).await else {
+            return None;
+        };
+        holders.into_iter().next().map(|(host, _)| host)
+    }
+
+    async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {
         Ok(self.engines.local().volume(name).await?.is_some())
     }
 
@@ -97,6 +110,28 @@ impl Router {
             )));
         }
         Ok(host)
+    }
+
+    /// Of twins, this host's own is removed: it may be the empty one. Between those of other hosts the client has to choose.
+    pub(super) async fn remove_volume(
+        self: &Arc<Self>,
+        head: &Head,
+        name: &str,
+    ) -> Result<Route, ClusterError> {
+        if self.has_volume(name).await? {
+            return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        }
+        if let Location::Hosts(holders) = self.locate_volume(name).await?
+            && holders.len() > 1
+        {
+            let view = self.store.snapshot();
+            let hosts: Vec<&str> = holders.iter().map(|(host, _)| view.host_name(host)).collect();
+            return Err(ClusterError::Conflict(format!(
+                "each of {} has a volume {name}: remove it on the host that you mean",
+                hosts.join(", ")
+            )));
+        }
+        Ok(Route::Forward(self.find_volume(name).await?, head.target.clone()))
     }
 
     /// Creating a volume that exists returns that volume, as on one host.

@@ -3,11 +3,16 @@
 use std::fmt;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 
 /// What may wait there for one client, in bytes: more than the last words of a process on their way to a slow reader.
 const WIDE: usize = 8 * 1024 * 1024;
+
+/// How often the client of a silent process is checked for having disconnected.
+const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connection that a request came by, as far as its room goes.
 #[derive(Clone, Default)]
@@ -23,6 +28,20 @@ impl SendRoom {
     /// That of a connection which somebody else reads and writes.
     pub(crate) fn of(connection: Arc<impl AsFd + Send + Sync + 'static>) -> Self {
         Self(Some(connection))
+    }
+
+    /// Resolves when the client has closed the connection in both directions. One that has closed its input may still read.
+    pub(crate) async fn disconnected(&self) {
+        let Some(stream) = &self.0 else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(DISCONNECT_POLL_INTERVAL).await;
+            let mut polled = [PollFd::new(stream, PollFlags::empty())];
+            if poll(&mut polled, Some(&Timespec::default())).is_ok_and(|events| events > 0) {
+                return;
+            }
+        }
     }
 
     /// Has the kernel take what still waits for the client, and deliver it also when this process is gone.

@@ -100,6 +100,7 @@ impl Session {
         let copied = tokio::select! {
             copied = self.output.copy(&mut client_writer) => copied,
             Ok(()) = left => Ok(()),
+            () = room.disconnected() => Err(io::ErrorKind::BrokenPipe.into()),
             () = widen => Ok(()),
         };
         if let (Err(_), Some(input)) = (&copied, &mut input) {

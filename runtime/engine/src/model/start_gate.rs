@@ -22,6 +22,9 @@ pub trait StartGate: Debug + Send + Sync {
     /// Whether the cluster has placed a container. One that a client has stopped then stays stopped, also with `--restart always`.
     fn is_placed(&self, id: &str) -> bool;
 
+    /// Whether a container that does not run is needed all the same, so that a prune leaves it: it moves, or waits for its start.
+    fn is_needed(&self, id: &str) -> bool;
+
     /// The engine has started it, or will not.
     fn passed(&self, id: &str);
 

@@ -88,7 +88,7 @@ pub(crate) struct Entry {
     pub(crate) container: Arc<Container>,
     pub(crate) life: Lifecycle,
     pub(crate) run: watch::Sender<RunState>,
-    /// It is to start with the engine, and no client has started or stopped it since.
+    /// It waits to start with the engine.
     pub(crate) is_due: bool,
     /// An exit that overtook the news of its launch.
     pub(crate) early_exit: Option<Ended>,

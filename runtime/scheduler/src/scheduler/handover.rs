@@ -80,9 +80,7 @@ impl<'a> Round<'a, '_> {
         if let Some(bound) = group.bound() {
             return Some(bound);
         }
-        // Stopping it would remove it.
-        let mut running = group.members.iter().filter(|member| member.runs());
-        if let Some(temporary) = running.find(|member| member.observed.is_temporary) {
+        if let Some(temporary) = group.temporary() {
             let name = if group.members.len() == 1 {
                 "it"
             } else {

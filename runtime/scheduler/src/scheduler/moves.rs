@@ -199,7 +199,17 @@ impl<'a> Round<'a, '_> {
         let choice = self.choose_for(group, vec![others]);
         // After an aborted move these are the original containers, with their files.
         let is_resuming = |member: &Member<'_>| member.container.state() == ContainerState::Resuming;
-        let stays = group.bound().is_some() || group.members.iter().any(is_resuming);
+        let has_started = group.members.iter().any(|member| {
+            member.container.is_settled() && member.runs() && member.observed.health != Health::Starting
+        });
+        // Once the group has retried here, the members that run have files to lose.
+        let has_retried = |member: &Member<'_>| {
+            let plan = member.container.plan.as_ref();
+            plan.is_some_and(|plan| plan.failed.contains_key(&member.placement.host))
+        };
+        let stays = group.bound().is_some()
+            || group.members.iter().any(is_resuming)
+            || has_started && group.members.iter().any(has_retried);
         if let Some(host) = choice.host.filter(|_| !stays) {
             return self.relocate(group, host, &choice.reasons, None);
         }
@@ -207,13 +217,8 @@ impl<'a> Round<'a, '_> {
             .timers
             .has_lasted(Timer::Failed(member.placement.index), RETRY);
         // Each round over the hosts would leave volumes behind, and restart the members that do run.
-        let has_state = |member: &Member<'_>| {
-            let observed = member.observed;
-            let has_started =
-                member.container.is_settled() && member.runs() && observed.health != Health::Starting;
-            has_started || !observed.anonymous_volumes.is_empty()
-        };
-        let tries_others = !stays && !group.members.iter().any(has_state);
+        let has_volumes = |member: &Member<'_>| !member.observed.anonymous_volumes.is_empty();
+        let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
         // All that have failed try again at once, so that a group does not wait once for each member.
         for member in &group.members {
             match member.container.failed() {
@@ -233,6 +238,9 @@ impl<'a> Round<'a, '_> {
         let mut plan = member.container.planned();
         if tries_others {
             plan.failed.clear();
+        } else if let Some(failure) = member.container.failed() {
+            plan.failed
+                .insert(member.placement.host.clone(), failure.message.clone());
         }
         plan.waits.clear();
         let mut writes = self.writes();
@@ -375,7 +383,7 @@ impl<'a> Round<'a, '_> {
         if lost.filter(|from| !self.unregister(from)).count() > 0 {
             return;
         }
-        let is_failover = state.is_lost(group.home());
+        let failed_over = state.is_lost(group.home()).then(|| group.started_by_fail_over());
         let demand = self.demand_of(group);
         let ids: Vec<String> = moved
             .iter()
@@ -395,11 +403,9 @@ impl<'a> Round<'a, '_> {
                         .collect(),
                     handover: ids.clone(),
                     failed: handover.cloned().unwrap_or_default(),
-                    starts: if is_failover {
-                        member.fails_over()
-                    } else {
-                        member.is_handed_over()
-                    },
+                    starts: failed_over
+                        .as_ref()
+                        .map_or_else(|| member.is_handed_over(), |started| started.contains(member.id)),
                     keeps_ports: account.is_some_and(|account| demand.holds(&chosen, self.ledger(), account)),
                     ..Plan::default()
                 };

@@ -4,7 +4,7 @@ use berth_wire::cluster::Availability;
 use serde_json::json;
 
 use super::cluster::{Cluster, in_network, on, with};
-use crate::{Health, HostFaults, Request, keys, retire};
+use crate::{Health, HostFaults, Request, RunState, Tie, keys, retire};
 
 fn drain(cluster: &mut Cluster) {
     cluster.make("a", Availability::Drain);
@@ -108,6 +108,9 @@ fn a_group_that_starts_only_in_part_tries_each_host_once() {
     for _ in 0..5 {
         cluster.wait(5_000);
     }
+    // A host that comes back does not take the running member's files.
+    cluster.revive("a");
+    cluster.wait(5_000);
     let creations = cluster.steps.iter().filter(|step| step.ends_with("Create db"));
     assert_eq!(creations.count(), 2, "{:?}", cluster.steps);
     assert!(cluster.row("db").reasons.concat().ends_with("/data stays on a"));
@@ -194,10 +197,33 @@ fn hosts_with_faults_are_passed_over() {
     cluster.set(&keys::of("faults", "c"), &faults);
     assert_eq!(cluster.run(&with("web", |_| {})), "b");
     assert_eq!(cluster.row("web").fail_over, "it moves; a keeps its image ready");
+    cluster.run(&on("second", "b"));
+    assert!(crate::rebalance(&cluster.state).is_empty());
     cluster.make("a", Availability::Pause);
     cluster.wait(0);
     assert_eq!(
         cluster.row("web").fail_over,
         "it moves when another host fits; none does now"
     );
+}
+
+#[test]
+fn a_container_is_never_reported_free_beside_its_stopped_target() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("db", "a"));
+    let mut web = on("web", "a");
+    web.requirements.ties.insert(Tie::Container("db".to_owned()));
+    cluster.run(&web);
+    for (run_state, bound, first) in [
+        (RunState::Ended, Some("stopped container db"), "web"),
+        (RunState::Running, None, "db"),
+    ] {
+        cluster.observed("a", "db").run_state = run_state;
+        cluster.observed("a", "web").requirements.bound = bound.map(str::to_owned);
+        let written: Vec<String> = cluster.next_steps("a").into_iter().map(|(id, _)| id).collect();
+        assert_eq!(written, [first]);
+        cluster.wait(0);
+        assert_eq!(cluster.state.containers["db"].run_state(), run_state);
+        assert!(cluster.next_steps("a").is_empty());
+    }
 }

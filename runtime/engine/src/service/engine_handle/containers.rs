@@ -219,6 +219,10 @@ impl Containers<'_> {
         let mut reclaimed = 0;
         for container in going {
             let size = self.0.actions.changed_size(&container.id).await?;
+            let gate = self.0.actions.shared.gate.as_ref();
+            if gate.is_some_and(|gate| gate.is_needed(&container.id)) {
+                continue;
+            }
             // One that was started or removed meanwhile is left alone.
             let removal = Change::Remove {
                 force: false,

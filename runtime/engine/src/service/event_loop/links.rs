@@ -202,11 +202,22 @@ impl EventLoop {
         }
         self.offer(&id, |container| {
             container.links.retain(|link| link.alias != alias);
-            let suffix = format!("/{}/{alias}", container.name);
+            // The list has the name that the container had at its creation.
+            let suffix = format!("/{alias}");
             for list in container.host_config.links.iter_mut() {
                 list.retain(|link| !link.ends_with(&suffix));
             }
         })?;
+        // The cluster learns of changes from events.
+        if self
+            .actions
+            .shared
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.is_placed(&id))
+        {
+            self.emit(&self.containers[&id].container, "update", []);
+        }
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::{Change, Reply};
-use crate::model::lifecycle::{self, Effect, Grace, LifeEvent, Outcome, Ticket};
+use crate::model::lifecycle::{self, Effect, Grace, LifeEvent, Outcome, Phase, Ticket};
 use crate::model::restart::Restarts;
 
 /// Seconds between the stop signal and SIGKILL when nobody says otherwise; Docker's.
@@ -38,11 +38,15 @@ impl EventLoop {
         {
             return self.refuse_start(&id, failure, reply);
         }
-        let was_due = (starts || matches!(change, Change::Stop { .. }) && !self.closed) && self.take_due(&id);
-        if change == Change::StartByPolicy && !was_due {
+        if change == Change::StartByPolicy && !self.take_due(&id) {
             return drop(reply.send(Ok(Outcome::AlreadyThere)));
         }
-        if was_due && !starts {
+        let entry = &self.containers[&id];
+        if matches!(change, Change::Stop { .. })
+            && entry.is_due
+            && entry.life.phase() == Phase::Idle
+            && !self.closed
+        {
             self.cancel_start(&id);
         }
         self.last_ticket += 1;
@@ -79,9 +83,10 @@ impl EventLoop {
         }
     }
 
+    /// Whether a container is still to start with the engine: no client has stopped it meanwhile.
     fn take_due(&mut self, id: &str) -> bool {
         let entry = self.containers.get_mut(id);
-        entry.is_some_and(|entry| std::mem::take(&mut entry.is_due))
+        entry.is_some_and(|entry| std::mem::take(&mut entry.is_due) && !entry.life.restarts().is_held())
     }
 
     /// A client stops a container that waits to start with the engine.
