@@ -174,3 +174,51 @@ fn a_prune_leaves_a_container_that_a_drain_has_stopped() {
     });
     docker.ok(&["rm", "-f", "db"]);
 }
+
+#[test]
+fn a_container_that_does_not_run_is_connected_and_disconnected() {
+    let hosts = cluster(1);
+    let docker = door(&hosts, 0);
+    docker.ok(&["network", "create", "back"]);
+    docker.ok(&["create", "--name", "web", "app", "true"]);
+    docker.ok(&["network", "connect", "back", "web"]);
+    docker.ok(&["start", "-a", "web"]);
+    docker.ok(&["network", "disconnect", "back", "web"]);
+}
+
+#[test]
+fn a_job_that_a_client_has_run_after_an_outage_does_not_run_again() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    let script = "if [ -e /seen ]; then echo again; else touch /seen; echo first; sleep 1000; fi";
+    crate::only_on(&hosts, 1, || {
+        docker.ok(&[
+            "run",
+            "-d",
+            "--name",
+            "job",
+            "--restart",
+            "on-failure",
+            "app",
+            "sh",
+            "-c",
+            script,
+        ]);
+        sleeper(&docker, "web", "--restart always").ok();
+    });
+    until("the first run", PATIENCE, || {
+        (docker.ok(&["logs", "job"]) == "first").then_some(())
+    });
+    docker.ok(&["node", "update", "--availability", "pause", "host0"]);
+    hosts.power_off(0);
+    hosts.power_off(1);
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    hosts.docker(1)[0].ok(&["start", "-a", "job"]);
+    hosts.begin(0, "host0");
+    until("the start of web", PATIENCE, || {
+        (running_on(&hosts, 1) == ["web"]).then_some(())
+    });
+    expect_why(&hosts, 0, "job", "only running containers");
+    assert_eq!(hosts.docker(1)[0].ok(&["logs", "job"]), "first\nagain");
+}

@@ -99,6 +99,39 @@ fn a_host_that_has_another_address_is_found_again() {
 }
 
 #[test]
+fn a_join_counts_and_keeps_v3_keys_and_static_services() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    let etcdctl = |at: u8, arguments: &[&str]| {
+        let mut etcdctl = std::process::Command::new("etcdctl");
+        etcdctl.env("ETCDCTL_API", "3").args(arguments);
+        hosts
+            .lan
+            .on(at, || berth_harness::run(&mut etcdctl, PATIENCE))
+            .ok()
+            .trim()
+            .to_owned()
+    };
+    etcdctl(0, &["put", "taken", "first"]);
+    // More than one page of them.
+    for key in (0..33)
+        .map(|number| format!("key{number}"))
+        .chain(["taken".to_owned()])
+    {
+        etcdctl(1, &["put", &key, "second"]);
+    }
+    put(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
+    let token = hosts.berth(0, &["up"]).ok().trim().to_owned();
+    let token = token.rsplit(' ').next().unwrap();
+    let refused = hosts.berth(1, &["join", token]);
+    assert!(refused.stderr.contains("has 35 keys"), "{refused:?}");
+    hosts.berth(1, &["join", "--keep-keys", token]).ok();
+    let values = etcdctl(0, &["get", "--prefix", "", "--print-value-only"]);
+    assert_eq!(values, "second\n".repeat(33) + "first");
+    expect_key(&hosts, 0, "services/printer/631-tcp", "192.0.2.9:631");
+}
+
+#[test]
 fn hosts_leave_and_have_their_own_keys_again() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);

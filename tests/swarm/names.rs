@@ -171,6 +171,24 @@ fn a_project_goes_to_its_data_whichever_container_comes_first() {
     ];
     // What a `compose down` leaves on a host that is off.
     other.ok(&network);
+    other.ok(&["volume", "create", "--label", network[3], "shop_data"]);
+    // The name of this project's volume only looks alike.
+    docker.ok(&[
+        "volume",
+        "create",
+        "--label",
+        "com.docker.compose.project=shop_a",
+        "shop_a_data",
+    ]);
+    hosts.docker(0)[0].ok(&[
+        "run",
+        "--rm",
+        "-v",
+        "shop_a_data:/data",
+        "app",
+        "touch",
+        "/data/table",
+    ]);
     other.ok(&[
         "run",
         "--rm",
@@ -219,4 +237,44 @@ fn an_image_that_a_host_has_without_a_name_counts_for_moves_and_removals() {
     });
     docker.ok(&["rmi", "site"]);
     assert_ne!(second.run(&["image", "inspect", &new]).code, 0);
+}
+
+#[test]
+fn images_are_saved_together_only_if_one_host_has_them_all() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    for (at, name) in [(0, "one"), (1, "two")] {
+        let own = hosts.docker(at).remove(0);
+        own.ok(&["create", "--name", "base", "app", "true"]);
+        own.ok(&["commit", "-c", &format!("ENV NAME={name}"), "base", name]);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("images.tar");
+    let save = |images: &[&str]| docker.run(&[&["save", "-o", file.to_str().unwrap()], images].concat());
+    let refused = save(&["one", "two"]);
+    assert!(
+        refused.stderr.contains("one is on host0, two is on host1"),
+        "{refused:?}"
+    );
+    assert!(save(&["two", "missing"]).stderr.contains("missing"));
+    hosts.docker(1)[0].ok(&["tag", "two", "three"]);
+    save(&["two", "three"]).ok();
+}
+
+#[test]
+fn a_service_directory_goes_when_its_keys_have_expired_in_an_outage() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    crate::only_on(&hosts, 1, || sleeper(&docker, "web", "-p 80")).ok();
+    let has = |hosts: &berth_harness::Hosts, key: &str| {
+        crate::keys(hosts, 0, "GET", &format!("/v2/keys/services/{key}"), "").is_some()
+    };
+    until("the key", PATIENCE, || has(&hosts, "web/80-tcp").then_some(()));
+    hosts.power_off(1);
+    until("its expiry", 2 * PATIENCE, || {
+        (!has(&hosts, "web/80-tcp")).then_some(())
+    });
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    until("no directory", PATIENCE, || (!has(&hosts, "web")).then_some(()));
 }

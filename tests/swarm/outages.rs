@@ -28,6 +28,14 @@ fn a_host_that_the_others_cannot_reach_gets_no_container() {
     let hosts = cluster(3);
     shell(&hosts, 2, "iptables -A INPUT -p tcp --dport 2377 -j DROP");
     let docker = door(&hosts, 0);
+    for name in ["old1", "old2", "old3"] {
+        sleeper(&docker, name, "--restart always -e constraint:node==~host0").ok();
+    }
+    let planned = hosts.berth(0, &["rebalance", "--dry-run"]);
+    assert!(
+        planned.ok().contains("host1") && !planned.ok().contains("host2"),
+        "{planned:?}"
+    );
     for name in ["1", "2", "3", "4"].map(|number| format!("web{number}")) {
         sleeper(&docker, &name, "").ok();
         assert_ne!(host_of(&docker, &name), 2);

@@ -92,6 +92,16 @@ fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
     sleeper(&docker, "web", "--restart always --link db").ok();
     sleeper(&docker, "job", "--link db").ok();
     expect_why(&hosts, 0, "web", "keeps its image ready");
+    // A host that is back first starts the same ones.
+    docker.ok(&["node", "update", "--availability", "pause", "host0"]);
+    hosts.power_off(1);
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    until("the start after the outage", PATIENCE, || {
+        (running_on(&hosts, 1) == ["db", "web"]).then_some(())
+    });
+    docker.ok(&["node", "update", "--availability", "active", "host0"]);
+    expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.power_off(1);
     until("the fail-over", PATIENCE, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())

@@ -99,6 +99,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "berth-cluster",
         &[
             "berth-discovery",
+            "berth-etcd3",
             "berth-exec",
             "berth-scheduler",
             "berth-sdk",

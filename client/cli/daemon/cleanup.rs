@@ -39,6 +39,8 @@ impl StartGate for Closed {
         false
     }
 
+    fn changed(&self, _: &str) {}
+
     fn passed(&self, _: &str) {}
 
     fn deadline(&self, _: &str) -> Option<Duration> {

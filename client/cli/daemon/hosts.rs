@@ -167,6 +167,10 @@ impl StartGate for Gate {
         self.0.is_needed(id)
     }
 
+    fn changed(&self, id: &str) {
+        self.0.changed(id);
+    }
+
     fn passed(&self, id: &str) {
         self.0.passed(id);
     }

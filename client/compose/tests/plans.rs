@@ -239,3 +239,49 @@ fn down_leaves_nothing_that_is_meant() {
     engine.carry_out(&Plan::down(&engine.found, "shop", Some(&shop), &options));
     assert!(engine.found.volumes.is_empty());
 }
+
+#[test]
+fn down_removes_the_anonymous_volumes_that_were_taken_over() {
+    let shop = project(SHOP);
+    let mut engine = Engine::with_images(&shop);
+    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
+    let mounts = engine.container("shop-db-1").mounts.clone();
+    let recreate = UpOptions {
+        recreate: Recreate::Always,
+        ..UpOptions::default()
+    };
+    engine.carry_out(&shop.up(&engine.found, &recreate).expect("a plan"));
+    engine.container("shop-db-1").mounts.clone_from(&mounts);
+    for volumes in [false, true] {
+        let options = DownOptions {
+            volumes,
+            ..DownOptions::default()
+        };
+        let plan = Plan::down(&engine.found, "shop", Some(&shop), &options);
+        let mut calls = plan.steps.iter().map(|step| &step.call);
+        assert_eq!(
+            calls.any(|call| matches!(call, Call::RemoveVolume(name) if *name == mounts[0].name)),
+            volumes
+        );
+    }
+}
+
+#[test]
+fn up_refuses_projects_of_one_name_on_two_hosts() {
+    let shop = project(SHOP);
+    let mut engine = Engine::with_images(&shop);
+    engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
+    let db = engine.container("shop-db-1");
+    let mut twin = db.clone();
+    db.labels.insert("berth.host".to_owned(), "a".to_owned());
+    twin.labels.insert("berth.host".to_owned(), "b".to_owned());
+    twin.names = vec!["/shop-db-1.b".to_owned()];
+    engine.found.containers.push(twin);
+    let error = shop
+        .up(&engine.found, &UpOptions::default())
+        .expect_err("no plan");
+    assert!(
+        error.to_string().starts_with("a and b each have a project shop"),
+        "{error}"
+    );
+}

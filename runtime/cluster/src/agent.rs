@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID;
-use berth_scheduler::{Container, Failure, Step, bound_on};
+use berth_scheduler::{Container, Failure, Step};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -135,9 +135,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         if version.replace(view.version) != Some(view.version) || is_new {
             agent.records.publish(&view);
             if agent.identity.as_agent().is_current(&view) {
-                agent
-                    .records
-                    .note_bound(&view, &bound_on(&view, &agent.identity.id));
+                agent.records.update_groups(&view);
             }
             observer.follow(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();

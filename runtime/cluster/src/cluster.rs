@@ -46,6 +46,7 @@ mod change;
 mod duplicate;
 mod leave;
 mod member;
+mod own_keys;
 mod renewal;
 mod upkeep;
 
@@ -203,6 +204,13 @@ impl Cluster {
     #[must_use]
     pub fn is_needed(&self, id: &str) -> bool {
         self.joined().is_some_and(|joined| joined.agent.is_needed(id))
+    }
+
+    /// A client has changed the settings of one of this host's containers.
+    pub fn changed(&self, id: &str) {
+        if let Some(joined) = self.joined() {
+            joined.agent.events.of_container(id);
+        }
     }
 
     /// The engine has started that container, or will not.

@@ -277,6 +277,9 @@ impl Router {
                 self.stop(head, reference).await
             }
             ("DELETE", ["containers", reference]) => self.remove(head, reference).await,
+            ("DELETE", ["containers", reference, _]) if head.flag("link") => {
+                self.remove_link(head, reference).await
+            }
             (_, ["containers", reference, ..]) => {
                 let (host, id) = self.find_container(reference).await?;
                 Ok(Route::Forward(host, head.with_segment(1, &id)))
@@ -292,10 +295,7 @@ impl Router {
                 }
                 None => own(),
             },
-            ("GET", ["images", "get"]) => {
-                let image = head.parameter("names").unwrap_or_default();
-                Ok(Route::Forward(self.find_image(&image).await, head.target.clone()))
-            }
+            ("GET", ["images", "get"]) => self.save_images(head).await,
             ("DELETE", ["images", image @ ..]) if !image.is_empty() => {
                 self.remove_image(head, &image.join("/")).await
             }

@@ -173,6 +173,22 @@ pub fn bound_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
         .collect()
 }
 
+/// The containers of a host that a fail-over starts only because others name them.
+#[must_use]
+pub fn dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
+    let own = state
+        .containers
+        .iter()
+        .filter(|(_, one)| one.host() == Some(host));
+    let mut found = BTreeSet::new();
+    for group in groups(own).iter().filter(|group| group.members.len() > 1) {
+        let started = group.started_by_fail_over();
+        let others = group.members.iter().filter(|member| !member.fails_over());
+        found.extend(others.map(|member| member.id).filter(|id| started.contains(id)));
+    }
+    found
+}
+
 impl Tie {
     /// The id of a network or a container.
     pub(crate) fn id(&self) -> Option<&str> {

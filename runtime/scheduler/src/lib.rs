@@ -36,7 +36,7 @@ pub use documents::{
     Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Tie, Upload,
 };
 pub use explain::{explain, explain_rejection};
-pub use group::bound_on;
+pub use group::{bound_on, dependencies_on};
 pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_LABEL};
 pub use ledger::reserved_by_host;
 pub use rebalance::rebalance;

@@ -22,6 +22,8 @@ use tokio::sync::oneshot;
 
 /// Time for answering what is in flight at the end; connections that are not done by then are cut.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
+/// The same for a removed member. What waits for the cluster gets no response, and its host's lease may be running out.
+const REMOVED_DRAIN_TIME: Duration = Duration::from_millis(500);
 
 /// Time for the last writes and for the end of a snapshot that is being saved. Whoever waits longer has a disk that hangs.
 const STOP_TIME: Duration = Duration::from_secs(30);
@@ -34,6 +36,7 @@ const HAND_OVER_LOOK: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub struct Node {
     handle: Handle,
+    data_dir: std::path::PathBuf,
     ended: Option<oneshot::Receiver<()>>,
     clients: Serving,
     figures: Option<Serving>,
@@ -113,6 +116,7 @@ impl Node {
         Ok(Node {
             compactor: tokio::spawn(v3::compact_by_itself(handle.clone(), config.auto_compaction)),
             handle,
+            data_dir: config.data_dir.clone(),
             ended: Some(ended),
             clients,
             figures,
@@ -147,10 +151,12 @@ impl Node {
         self.hand_over().await;
         self.clients.drain();
         self.handle.advance(stage::ENDING_WATCHES);
-        if tokio::time::timeout(DRAIN_TIME, self.clients.ended())
-            .await
-            .is_err()
-        {
+        let limit = if Self::was_removed(&self.data_dir) {
+            REMOVED_DRAIN_TIME
+        } else {
+            DRAIN_TIME
+        };
+        if tokio::time::timeout(limit, self.clients.ended()).await.is_err() {
             tracing::warn!("cutting connections that did not end");
             self.clients.cut();
             self.clients.ended().await;

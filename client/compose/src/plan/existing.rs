@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 
+use super::container::is_anonymous;
 use super::found::{is_one_off, is_running, name_of, service_of};
 use super::{Call, Found, Plan};
 use crate::names;
@@ -208,6 +209,9 @@ impl Plan {
             stop: true,
         };
         let removed = plan.each(&meant, &needs, what);
+        if options.volumes {
+            plan.taken_volumes(&meant, &removed);
+        }
         if !named.is_empty() {
             return plan;
         }
@@ -221,6 +225,29 @@ impl Plan {
         plan.shared(found, name, options, &removed);
         plan.images(&meant, project, options, &removed);
         plan
+    }
+
+    fn taken_volumes(&mut self, containers: &[&ContainerSummary], removed: &[usize]) {
+        let taken = containers.iter().flat_map(|container| {
+            // An image can have the label too, so only volumes that are mounted count.
+            let label = container
+                .labels
+                .get(names::TAKEN_VOLUMES)
+                .map_or("", String::as_str);
+            let mounted = container.mounts.iter().map(|mount| mount.name.as_str());
+            mounted.filter(move |name| is_anonymous(name) && label.contains(name))
+        });
+        for volume in taken.collect::<BTreeSet<_>>() {
+            let step = self.add(
+                format!("Volume {volume}"),
+                Call::RemoveVolume(volume.to_owned()),
+                removed.to_vec(),
+            );
+            // Other containers may use it.
+            if let Some(step) = self.steps.get_mut(step) {
+                step.optional = true;
+            }
+        }
     }
 
     fn shared(&mut self, found: &Found, name: &str, options: &DownOptions, removed: &[usize]) {

@@ -52,6 +52,21 @@ pub(crate) fn is_running(container: &ContainerSummary) -> bool {
 }
 
 impl Found {
+    /// Two hosts of a cluster that each have the same replica: they run projects of their own under one name.
+    pub(crate) fn twin_hosts(&self) -> Option<[&str; 2]> {
+        let mut hosts = BTreeMap::new();
+        self.containers
+            .iter()
+            .filter(|container| !is_one_off(container))
+            .find_map(|container| {
+                let host = container.labels.get(names::HOST)?.as_str();
+                let name = name_of(container);
+                let name = name.strip_suffix(&format!(".{host}")).unwrap_or(name);
+                let other = hosts.insert(name, host).filter(|other| *other != host)?;
+                Some([other, host])
+            })
+    }
+
     /// The containers of a service by their numbers, without those of `run`.
     pub(crate) fn of_service(&self, service: &str) -> Vec<&ContainerSummary> {
         let own = |container: &&ContainerSummary| service_of(container) == service && !is_one_off(container);

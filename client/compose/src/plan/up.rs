@@ -73,6 +73,12 @@ impl Project {
     /// # Errors
     /// A service that is in no file, or something external that is not there.
     pub fn up(&self, found: &Found, options: &UpOptions) -> Result<Plan> {
+        if let Some([one, other]) = found.twin_hosts() {
+            return Err(ComposeError::Asked(format!(
+                "{one} and {other} each have a project {}: use the socket of the host that you mean, or remove the project on one",
+                self.name
+            )));
+        }
         let scaled = self.scaled(&options.scale)?;
         let wanted = scaled.with_needs(&options.services, options.no_deps)?;
         let mut making = Making::new(&scaled, found, options);

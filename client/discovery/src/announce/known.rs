@@ -174,8 +174,10 @@ impl KnownKeys {
     }
 
     /// A directory was listed with all levels below it.
-    pub(super) fn listed(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) {
+    /// Returns the keys that were written here and are gone.
+    pub(super) fn listed(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) -> Vec<String> {
         self.note_moved_up(directory, found);
+        let mut missing = Vec::new();
         let concerned: BTreeSet<String> = self
             .ours
             .keys()
@@ -193,7 +195,11 @@ impl KnownKeys {
                     ours.index = found.index;
                     true
                 }
-                Some(_) | None => false,
+                Some(_) => false,
+                None => {
+                    missing.push(key.clone());
+                    false
+                }
             }
         });
         self.others
@@ -203,6 +209,7 @@ impl KnownKeys {
                 self.others.insert(key.clone(), found.clone());
             }
         }
+        missing
     }
 
     /// Another host left the service's key to an instance of this one, which stood beside it.

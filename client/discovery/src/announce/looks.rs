@@ -61,7 +61,10 @@ impl Announcer {
             }) => index,
             Err(error) => return self.refuse(directory, error).map(|()| 0),
         };
-        self.known.listed(directory, &found);
+        // Keys that have expired, as during a power cut, leave their directories behind.
+        let expired = self.known.listed(directory, &found);
+        self.emptied
+            .extend(expired.iter().map(|key| directory_of(key).to_owned()));
         Ok(index)
     }
 

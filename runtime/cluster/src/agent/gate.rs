@@ -70,10 +70,15 @@ impl AgentState {
 
     /// A container that would have failed over starts here again, if its host was back first. So does one that its deadline ended.
     pub(crate) fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
-        let Some(Record { request, .. }) = self.records.get(id) else {
+        let Some(Record {
+            request,
+            is_dependency,
+            ..
+        }) = self.records.get(id)
+        else {
             return false;
         };
-        if !(has_policy || request.reschedule == Reschedule::Always || request.is_single()) {
+        if !(has_policy || is_dependency || request.reschedule == Reschedule::Always || request.is_single()) {
             self.interrupted.remove(id);
         } else if was_interrupted {
             self.interrupted.save([id.to_owned()]);

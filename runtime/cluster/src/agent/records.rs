@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_discovery::announce::Fences;
-use berth_scheduler::{Container, Placement, Request, State, fence, is_superseded};
+use berth_scheduler::{
+    Container, Placement, Request, State, bound_on, dependencies_on, fence, is_superseded,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -25,6 +27,9 @@ pub(crate) struct Record {
     pub(crate) generation: u64,
     /// No other host can have it, so that it starts after a reboot without the cluster's word.
     pub(crate) is_bound: bool,
+    /// A container that starts after an outage names it, so it starts too.
+    #[serde(default)]
+    pub(crate) is_dependency: bool,
     /// It is written to the store again after a restored backup.
     pub(crate) request: Arc<Request>,
     /// See [`berth_scheduler::Instance::staged`].
@@ -107,6 +112,7 @@ impl Records {
             format: FORMAT,
             generation: placement.map_or(0, |placement| placement.generation),
             is_bound: request.requirements.bound.is_some(),
+            is_dependency: false,
             staged: placement
                 .filter(|_| container.is_handing_over())
                 .map(|placement| placement.index),
@@ -151,15 +157,17 @@ impl Records {
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 
-    /// Keeps which containers are bound, as far as the state has them here. That changes seldom.
-    pub(super) fn note_bound(&self, state: &State, bound: &BTreeSet<&str>) {
+    /// Records what their groups mean for the containers that the state has here. That changes seldom.
+    pub(super) fn update_groups(&self, state: &State) {
+        let (bound, dependencies) = (bound_on(state, &self.host), dependencies_on(state, &self.host));
         for (id, record) in self.all().iter_mut() {
             let is_here = state
                 .containers
                 .get(id)
                 .is_some_and(|one| one.is_settled() && one.host() == Some(&self.host));
-            if is_here && record.is_bound != bound.contains(id.as_str()) {
-                record.is_bound = !record.is_bound;
+            let current = (bound.contains(id.as_str()), dependencies.contains(id.as_str()));
+            if is_here && (record.is_bound, record.is_dependency) != current {
+                (record.is_bound, record.is_dependency) = current;
                 let text = serde_json::to_string(record).unwrap_or_default();
                 if let Err(error) = self.folder.write(&file(id), &text) {
                     tracing::warn!(

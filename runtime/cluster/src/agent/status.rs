@@ -102,9 +102,13 @@ fn health(seen: &ContainerInspect) -> Health {
     }
 }
 
-/// Whether a report has everything that `docker update`, `network connect` and `disconnect` have changed of a container.
+/// Whether a report has everything that `docker update`, `rm --link`, `network connect` and `disconnect` have changed of a container.
 pub(crate) fn is_reported(seen: &ContainerInspect, observed: &ContainerStatus) -> bool {
+    let aliases = seen.host_config.links.iter().flatten().map(|link| alias(link));
     observed.changes["host_config"] == pick(&json!(seen.host_config), &UPDATED)
+        && observed.changes["links"]
+            .as_array()
+            .is_none_or(|links| links.iter().filter_map(Value::as_str).eq(aliases))
         && observed.changes["endpoints"]
             .as_object()
             .is_some_and(|endpoints| endpoints.keys().eq(seen.network_settings.networks.keys()))

@@ -1,6 +1,7 @@
 //! Steering placement: the labels and availability of hosts, the strategy, reasons and moves.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -9,6 +10,8 @@ use berth_sdk::SetOptions;
 use berth_wire::cluster::{HostRow, HostSettings, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::{ApiResult, InCluster, parse, respond};
 use crate::cluster::Cluster;
@@ -17,6 +20,8 @@ use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 use crate::state::view::View;
 
+/// How long a rebalance waits for a connection to a host.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Tries to change a host's settings while others do the same.
 const TRIES: usize = 5;
 /// Bytes of all labels that operators give a host; every host keeps them in memory.
@@ -132,8 +137,21 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     voters().count() == 0 || 2 * left > voters().count()
 }
 
+/// Leaves out the hosts that this one cannot connect to. Hosts report that only of those that they have tried.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
-    respond(&rebalance(&joined.store.synced().await?.state))
+    let mut state = joined.store.synced().await?.state.clone();
+    let mut probes = JoinSet::new();
+    for host in state.leases.keys().cloned() {
+        let engines = Arc::clone(&joined.engines);
+        probes.spawn(async move {
+            let connected = timeout(CONNECT_TIMEOUT, engines.connect(&host)).await;
+            (!matches!(connected, Ok(Ok(_)))).then_some(host)
+        });
+    }
+    for host in probes.join_all().await.into_iter().flatten() {
+        state.leases.remove(&host);
+    }
+    respond(&rebalance(&state))
 }
 
 /// Asks the scheduler to move a container to a host.

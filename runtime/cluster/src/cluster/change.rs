@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::JoinRequest;
-use berth_wire::etcd::Node;
 use http::Method;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::addresses::{first_address, resolve, with_port};
+use super::own_keys::OwnKeys;
 use super::upkeep::request_members;
 use super::{Cluster, listen};
 use crate::error::ClusterError;
@@ -36,8 +35,6 @@ const TOKEN_TIME: u64 = 86_400;
 const STORE_START: Duration = Duration::from_secs(10);
 /// Pause between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How many keys an error message names.
-const NAMED: usize = 5;
 
 fn already_joined() -> ClusterError {
     ClusterError::unavailable(
@@ -197,7 +194,7 @@ impl Cluster {
                 .map(|text| with_port(text, PORT))
                 .collect();
         }
-        let kept = self.own_keys(request).await?;
+        let kept = OwnKeys::select(&self.store, &self.settings.services, request).await?;
         let other = first_address(&token.addresses).await;
         let addresses = resolve(
             &request.listen_addr,
@@ -252,12 +249,7 @@ impl Cluster {
         begun
     }
 
-    async fn enter(
-        &self,
-        own: &OwnHost,
-        listener: TcpListener,
-        kept: BTreeMap<String, Node>,
-    ) -> Result<(), ClusterError> {
+    async fn enter(&self, own: &OwnHost, listener: TcpListener, kept: OwnKeys) -> Result<(), ClusterError> {
         check_members(&PeerTransport::open(self.folder.clone())?, &own.peers).await?;
         // The same address is about to lead to the cluster's store, where containers have other addresses.
         self.half.pause_registration(true).await?;
@@ -266,7 +258,7 @@ impl Cluster {
         self.folder.set_host(own)?;
         self.begin(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
-        self.copy_keys(kept).await?;
+        kept.copy_to(&self.store).await?;
         self.half.advertise(self.advertised()).await?;
         // It is a host without a member, too; the upkeep tries again.
         if self.is_seen(own).await
@@ -306,66 +298,6 @@ impl Cluster {
                 );
             }
         }
-    }
-
-    /// The keys of this host's own store that are to be written to the cluster's. What engines register comes by itself.
-    async fn own_keys(&self, request: &JoinRequest) -> Result<BTreeMap<String, Node>, ClusterError> {
-        let options = GetOptions {
-            recursive: true,
-            ..GetOptions::default()
-        };
-        let mut found = BTreeMap::new();
-        match self.store.get("/", options).await {
-            Ok(response) => collect(response.event.node, &self.settings.services, &mut found),
-            Err(error) => {
-                return Err(ClusterError::internal(
-                    "reading the keys of this host's own store",
-                    &error,
-                ));
-            }
-        }
-        if request.keep_keys {
-            return Ok(found);
-        }
-        if !found.is_empty() && !request.drop_keys {
-            let named: Vec<&str> = found.keys().take(NAMED).map(String::as_str).collect();
-            return Err(ClusterError::bad_request(format!(
-                "the store of this host has {} keys of its own ({}{}), and will be the cluster's. Join with --keep-keys to write \
-                 them there, where they are free, or with --drop-keys to leave them behind: berth leave brings them back",
-                found.len(),
-                named.join(", "),
-                if found.len() > NAMED { ", …" } else { "" }
-            )));
-        }
-        Ok(BTreeMap::new())
-    }
-
-    async fn copy_keys(&self, kept: BTreeMap<String, Node>) -> Result<(), ClusterError> {
-        for (key, node) in kept {
-            let options = SetOptions {
-                prev_exist: Some(false),
-                ttl: node
-                    .ttl
-                    .and_then(|ttl| u64::try_from(ttl).ok())
-                    .filter(|ttl| *ttl > 0),
-                ..SetOptions::default()
-            };
-            match self
-                .store
-                .set(&key, &node.value.unwrap_or_default(), &options)
-                .await
-            {
-                Err(error) if error.store_code().is_none() => {
-                    return Err(ClusterError::internal(
-                        "writing this host's keys to the cluster's store",
-                        &error,
-                    ));
-                }
-                Err(_) => tracing::warn!(key, "the cluster has this key already: it keeps its value"),
-                Ok(_) => {}
-            }
-        }
-        Ok(())
     }
 }
 
@@ -413,55 +345,4 @@ async fn ask_in(
 
 pub(crate) fn not_joined() -> ClusterError {
     ClusterError::unavailable("This node is not part of a swarm")
-}
-
-/// All files below a node but those that engines write.
-fn collect(node: Node, services: &str, found: &mut BTreeMap<String, Node>) {
-    if Path::new(&node.key).starts_with(services) && services.len() > 1 {
-        return;
-    }
-    let (mut node, mut nodes) = (node, Vec::new());
-    std::mem::swap(&mut node.nodes, &mut nodes);
-    if node.value.is_some() && !node.dir {
-        found.insert(node.key.clone(), node);
-    }
-    for node in nodes {
-        collect(node, services, found);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_of_engines_are_nobodys_own() {
-        let file = |key: &str| Node {
-            key: key.to_owned(),
-            value: Some("x".to_owned()),
-            ..Node::default()
-        };
-        let root = Node {
-            dir: true,
-            nodes: vec![
-                file("/a"),
-                Node {
-                    key: "/services".to_owned(),
-                    dir: true,
-                    nodes: vec![file("/services/web/80-tcp")],
-                    ..Node::default()
-                },
-                Node {
-                    key: "/services2".to_owned(),
-                    dir: true,
-                    nodes: vec![file("/services2/b")],
-                    ..Node::default()
-                },
-            ],
-            ..Node::default()
-        };
-        let mut found = BTreeMap::new();
-        collect(root, "/services", &mut found);
-        assert_eq!(found.into_keys().collect::<Vec<_>>(), ["/a", "/services2/b"]);
-    }
 }

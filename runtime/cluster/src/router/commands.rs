@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Container, ContainerState, ContainerStatus, RunState, retire};
+use berth_scheduler::{Container, ContainerState, ContainerStatus, RunState, bound_on, retire};
 use berth_wire::docker::ContainerInspect;
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -164,11 +164,33 @@ impl Router {
         Ok(respond(&response))
     }
 
+    /// `rm --link`.
+    pub(super) async fn remove_link(
+        self: &Arc<Self>,
+        head: &Head,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
+        let (host, id) = self.find_container(reference).await?;
+        let target = head.with_segment(1, &id);
+        if !self.is_placed(&host, &id) {
+            return Ok(Route::Forward(host, target));
+        }
+        let response = self
+            .engines
+            .send(&host, (Method::DELETE, &target), &Value::Null, ENGINE_TIMEOUT)
+            .await?;
+        if response.status.is_success() {
+            self.until_reported((&host, &id), "unlinked", is_reported).await?;
+        }
+        Ok(respond(&response))
+    }
+
     /// `start` and `restart`. Only a container that the store knows to run fails over.
     pub(super) async fn start(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        let fails_over = self.placed(&id).is_some_and(|one| one.restarts_elsewhere());
+        let fails_over = self.placed(&id).is_some_and(|one| one.restarts_elsewhere())
+            && !bound_on(&self.store.snapshot(), &host).contains(id.as_str());
         if !fails_over || !self.is_placed(&host, &id) || head.has_body() {
             return Ok(Route::Forward(host, target));
         }

@@ -204,10 +204,17 @@ impl Head {
 
     /// A parameter of the query.
     pub(super) fn parameter(&self, name: &str) -> Option<String> {
-        let mut pairs = self.query().split('&').filter_map(|pair| pair.split_once('='));
-        let (_, value) = pairs.find(|(known, _)| *known == name)?;
-        let value = value.replace('+', " ");
-        Some(percent_decode_str(&value).decode_utf8_lossy().into_owned())
+        self.parameters(name).next()
+    }
+
+    /// All values of a parameter that may be repeated.
+    pub(super) fn parameters(&self, name: &str) -> impl Iterator<Item = String> {
+        let pairs = self.query().split('&').filter_map(|pair| pair.split_once('='));
+        pairs.filter(move |(known, _)| *known == name).map(|(_, value)| {
+            percent_decode_str(&value.replace('+', " "))
+                .decode_utf8_lossy()
+                .into_owned()
+        })
     }
 
     /// The target with another value of a parameter; an empty one takes it away.

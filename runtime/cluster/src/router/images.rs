@@ -1,5 +1,6 @@
 //! Images belong to their hosts. A request about one goes to a host that has it, and a removal to all of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_wire::docker::ImageInspect;
@@ -12,6 +13,7 @@ use super::head::Head;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
+use crate::transport::http::encode;
 use crate::transport::http::{BufferedResponse, image_path};
 
 /// When an image got the name by which it was inspected.
@@ -102,7 +104,7 @@ impl Router {
             .filter(|host| view.is_ready(host) && view.has_image(host, id))
         {
             let copy = self.engines.on(host).image(id).await.ok().flatten();
-            if copy.is_some_and(|copy| copy.repo_tags.is_empty()) {
+            if copy.is_some_and(|copy| copy.repo_tags.is_empty() && copy.repo_digests.is_empty()) {
                 let target = format!("/images/{id}");
                 drop(
                     self.engines
@@ -111,6 +113,50 @@ impl Router {
                 );
             }
         }
+    }
+
+    /// `docker save`. One host writes the archive, so each name has to mean there what it means in the cluster.
+    pub(super) async fn save_images(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
+        let mut images = Vec::new();
+        for name in head.parameters("names").collect::<Vec<_>>() {
+            match self.current_image(&name).await? {
+                Some((host, image)) => images.push((name, host, image.id)),
+                // This host's engine says that there is none.
+                None => {
+                    return Ok(Route::Forward(
+                        self.identity.id.clone(),
+                        format!("/images/get?names={}", encode(&name)),
+                    ));
+                }
+            }
+        }
+        let hosts: BTreeSet<&String> = images.iter().map(|(_, host, _)| host).collect();
+        'hosts: for host in hosts.iter().copied() {
+            for (name, _, id) in images.iter().filter(|(_, holder, _)| holder != host) {
+                if self
+                    .engines
+                    .on(host)
+                    .image(name)
+                    .await?
+                    .is_none_or(|image| image.id != *id)
+                {
+                    continue 'hosts;
+                }
+            }
+            return Ok(Route::Forward(host.clone(), head.target.clone()));
+        }
+        if hosts.is_empty() {
+            return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        }
+        let view = self.store.snapshot();
+        let places: Vec<String> = images
+            .iter()
+            .map(|(name, host, _)| format!("{name} is on {}", view.host_name(host)))
+            .collect();
+        Err(ClusterError::Conflict(format!(
+            "no host has all these images ({}): save them one by one",
+            places.join(", ")
+        )))
     }
 
     /// See [`crate::Cluster::fetch_image`].

@@ -1,6 +1,7 @@
 //! A volume's name leads to the host that has its data, also while that host is down. Volumes of one name on several hosts (twins)
 //! come only from a host's own socket, or from `volume create` followed by a container with a hard constraint on one host.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::head::Head;
 use super::pins::{Holders, add};
 use super::{Route, Router};
-use crate::agent::documents::pick;
+use crate::agent::documents::{COMPOSE_PROJECT, pick};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
 
@@ -23,6 +24,8 @@ const MAX_REQUESTED: usize = 10_000;
 /// Longest wait for a quorum read; an election fits in.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How many volumes are looked up to find the host of a Compose project.
+const MAX_PROJECT_VOLUMES: usize = 32;
 
 fn path(name: &str) -> String {
     format!("/volumes/{}?berth-cluster=1", encode(name))
@@ -79,17 +82,25 @@ impl Router {
         ranked.into_iter().map(|(_, holder)| holder).collect()
     }
 
-    /// The host that has the data of a Compose project, going by the names that Compose gives to volumes. None if no other host has
-    /// reported such a volume.
+    /// The other host that has the data of a Compose project; none if this one has some. Hosts report only the names of volumes,
+    /// so those are asked for that are named as Compose does it.
     pub(super) async fn host_of_project(self: &Arc<Self>, project: &str) -> Option<String> {
         let (view, prefix) = (self.store.snapshot(), format!("{project}_"));
-        let others = view.status.iter().filter(|(host, _)| **host != self.identity.id);
-        let mut names = others.flat_map(|(_, status)| &status.inventory.volumes);
-        let name = names.find(|name| name.starts_with(&prefix))?;
-        let Ok(Location::Hosts(holders)) = self.locate_volume(name).await else {
-            return None;
-        };
-        holders.into_iter().next().map(|(host, _)| host)
+        let names = view.status.values().flat_map(|status| &status.inventory.volumes);
+        let names: BTreeSet<&String> = names.filter(|name| name.starts_with(&prefix)).collect();
+        let mut found = None;
+        for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
+            if let Ok(Location::Hosts(holders)) = self.locate_volume(name).await
+                && let Some((host, volume)) = holders.into_iter().next()
+                && volume["Labels"][COMPOSE_PROJECT] == project
+            {
+                if host == self.identity.id {
+                    return None;
+                }
+                found = found.or(Some(host));
+            }
+        }
+        found
     }
 
     async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {

@@ -353,6 +353,9 @@ impl EventLoop {
         change(&mut changed);
         self.records.offer(&changed)?;
         entry.container = Arc::new(changed);
+        if let Some(gate) = &self.actions.shared.gate {
+            gate.changed(id);
+        }
         Ok(())
     }
 

@@ -208,16 +208,6 @@ impl EventLoop {
                 list.retain(|link| !link.ends_with(&suffix));
             }
         })?;
-        // The cluster learns of changes from events.
-        if self
-            .actions
-            .shared
-            .gate
-            .as_ref()
-            .is_some_and(|gate| gate.is_placed(&id))
-        {
-            self.emit(&self.containers[&id].container, "update", []);
-        }
         Ok(())
     }
 }

@@ -181,6 +181,12 @@ impl EventLoop {
             }
             Effect::Outcome(ticket, outcome) => self.tell_outcome(&container, ticket, outcome),
             Effect::Emit(LifeEvent::Started) => {
+                // A client was faster than the start with the engine, which must not run the container a second time.
+                if self.take_due(id)
+                    && let Some(gate) = &self.actions.shared.gate
+                {
+                    gate.passed(id);
+                }
                 self.emit_volumes(&container, "mount");
                 self.emit_endpoints(&container, "connect");
                 self.emit(&container, "start", []);

@@ -1,0 +1,193 @@
+//! The keys that a host's own store has when the host joins a cluster, and their copy to the cluster's store.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use berth_etcd3::kv::{
+    Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use berth_sdk::{EtcdClient, GetOptions, SetOptions, V3Error};
+use berth_wire::cluster::JoinRequest;
+use berth_wire::etcd::Node;
+
+use crate::error::ClusterError;
+
+/// How many keys an error message names.
+const NAMED: usize = 5;
+/// Keys of v3 in one response.
+const PAGE: i64 = 32;
+
+/// What users have written. Engines register their containers again, and the holder of a v3 lease writes its keys again.
+#[derive(Debug, Default)]
+pub(super) struct OwnKeys {
+    v2: BTreeMap<String, Node>,
+    v3: Vec<KeyValue>,
+}
+
+impl OwnKeys {
+    /// The keys to copy. An error if there are some, and the request does not say what becomes of them.
+    pub(super) async fn select(
+        store: &EtcdClient,
+        services: &str,
+        request: &JoinRequest,
+    ) -> Result<Self, ClusterError> {
+        let mut keys = Self::default();
+        if request.drop_keys && !request.keep_keys {
+            return Ok(keys);
+        }
+        let options = GetOptions {
+            recursive: true,
+            ..GetOptions::default()
+        };
+        let root = store.get("/", options).await;
+        let root = root
+            .map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
+        collect(root.event.node, services, &mut keys.v2);
+        keys.v3 = unleased(store).await.map_err(|error| {
+            ClusterError::bad_request(format!(
+                "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its keys behind: \
+                 berth leave brings them back",
+                error.chain()
+            ))
+        })?;
+        let count = keys.v2.len() + keys.v3.len();
+        if request.keep_keys || count == 0 {
+            return Ok(keys);
+        }
+        let named: Vec<String> = keys
+            .v2
+            .keys()
+            .cloned()
+            .chain(keys.v3.iter().map(v3_name))
+            .take(NAMED)
+            .collect();
+        Err(ClusterError::bad_request(format!(
+            "the store of this host has {count} keys of its own ({}{}), and will be the cluster's. Join with --keep-keys to write \
+             them there, where they are free, or with --drop-keys to leave them behind: berth leave brings them back",
+            named.join(", "),
+            if count > NAMED { ", …" } else { "" }
+        )))
+    }
+
+    /// Writes those that the store does not have.
+    pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
+        const ACTION: &str = "writing this host's keys to the cluster's store";
+        for (key, node) in self.v2 {
+            let options = SetOptions {
+                prev_exist: Some(false),
+                ttl: node
+                    .ttl
+                    .and_then(|ttl| u64::try_from(ttl).ok())
+                    .filter(|ttl| *ttl > 0),
+                ..SetOptions::default()
+            };
+            match store.set(&key, &node.value.unwrap_or_default(), &options).await {
+                Err(error) if error.store_code().is_none() => {
+                    return Err(ClusterError::internal(ACTION, &error));
+                }
+                Err(_) => warn_taken(&key),
+                Ok(_) => {}
+            }
+        }
+        for pair in self.v3 {
+            let name = v3_name(&pair);
+            let is_free = Compare {
+                key: pair.key.clone(),
+                target: CompareTarget::Create as i32,
+                create_revision: Some(0),
+                ..Compare::default()
+            };
+            let request = TxnRequest {
+                compare: vec![is_free],
+                ..TxnRequest::only(PutRequest {
+                    key: pair.key,
+                    value: pair.value,
+                    ..PutRequest::default()
+                })
+            };
+            let response: Result<TxnResponse, V3Error> = store.v3("kv/txn", &request).await;
+            if !response
+                .map_err(|error| ClusterError::internal(ACTION, &error))?
+                .succeeded
+            {
+                warn_taken(&name);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn warn_taken(key: &str) {
+    tracing::warn!(key, "the cluster has this key already: it keeps its value");
+}
+
+fn v3_name(pair: &KeyValue) -> String {
+    format!("{} in v3", pair.key.escape_ascii())
+}
+
+/// The keys of v3 that have no lease.
+async fn unleased(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error> {
+    let mut request = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        limit: PAGE,
+        ..RangeRequest::default()
+    };
+    let mut found = Vec::new();
+    loop {
+        let page: RangeResponse = store.v3("kv/range", &request).await?;
+        let next = page
+            .kvs
+            .last()
+            .filter(|_| page.more)
+            .map(|last| [&last.key[..], b"\0"].concat());
+        found.extend(page.kvs.into_iter().filter(|pair| pair.lease == 0));
+        match next {
+            Some(next) => request.key = next.into(),
+            None => return Ok(found),
+        }
+    }
+}
+
+/// All values below a node, except registrations: those have a time to live.
+fn collect(mut node: Node, services: &str, found: &mut BTreeMap<String, Node>) {
+    let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
+    for child in std::mem::take(&mut node.nodes) {
+        collect(child, services, found);
+    }
+    let is_registration = is_service && node.expiration.is_some();
+    if node.value.is_some() && !node.dir && !is_registration {
+        found.insert(node.key.clone(), node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registrations_are_not_own_keys() {
+        let value = |key: &str, expires: bool| Node {
+            key: key.to_owned(),
+            value: Some("x".to_owned()),
+            expiration: expires.then(|| "2030-01-01T00:00:00Z".to_owned()),
+            ..Node::default()
+        };
+        let root = Node {
+            dir: true,
+            nodes: vec![
+                value("/a", false),
+                value("/services/web/80-tcp", true),
+                value("/services/static/80-tcp", false),
+                value("/services2/b", true),
+            ],
+            ..Node::default()
+        };
+        let mut found = BTreeMap::new();
+        collect(root, "/services", &mut found);
+        assert_eq!(
+            found.into_keys().collect::<Vec<_>>(),
+            ["/a", "/services/static/80-tcp", "/services2/b"]
+        );
+    }
+}
