@@ -161,3 +161,45 @@ fn a_host_that_leaves_keeps_no_container_that_has_failed_over() {
     });
     assert_eq!(hosts.docker(1)[0].ok(&["ps", "-aq"]), "");
 }
+
+#[test]
+fn a_running_host_that_is_removed_keeps_the_containers_that_cannot_move() {
+    let hosts = cluster(4);
+    let docker = door(&hosts, 0);
+    crate::only_on(&hosts, 3, || {
+        sleeper(&docker, "db", "--restart always -v data:/data").ok();
+        sleeper(&docker, "web", "--restart always").ok();
+    });
+    expect_why(&hosts, 0, "web", "keeps its image ready");
+    hosts.berth(0, &["hosts", "rm", "--force", "host3"]).ok();
+    until("the fail-over of web", PATIENCE, || {
+        (docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.State}}"]) == "web running").then_some(())
+    });
+    hosts.berth(3, &["leave", "--force"]).ok();
+    assert!(crate::running_on(&hosts, 3).contains(&"db".to_owned()));
+}
+
+#[test]
+fn keys_that_are_written_during_a_join_are_kept() {
+    berth_harness::need_root();
+    let hosts = berth_harness::Hosts::start(&crate::berth(), 2);
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    let written = std::thread::scope(|scope| {
+        let joining = scope.spawn(|| {
+            hosts.berth(
+                1,
+                &["join", "--keep-keys", line.trim_start_matches("berth join ")],
+            )
+        });
+        let numbers = (0..10_000).take_while(|_| !joining.is_finished());
+        let put = |key: &String| crate::keys(&hosts, 1, "PUT", key, "value=1").is_some();
+        let keys = numbers.map(|number| format!("/v2/keys/key{number}"));
+        let written: Vec<String> = keys.filter(put).collect();
+        joining.join().unwrap().ok();
+        written
+    });
+    assert!(!written.is_empty());
+    for key in written {
+        assert!(crate::keys(&hosts, 0, "GET", &key, "").is_some(), "{key}");
+    }
+}

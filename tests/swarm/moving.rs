@@ -71,3 +71,18 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
     sleeper(&docker, "web", "-p 8080:80").ok();
     assert_eq!(running_on(&hosts, 1), ["web"]);
 }
+
+#[test]
+fn a_container_that_moves_back_outlives_the_timeout_of_its_earlier_stop() {
+    let hosts = crate::cluster(2);
+    let docker = door(&hosts, 0);
+    crate::only_on(&hosts, 1, || sleeper(&docker, "web", "--stop-timeout 10")).ok();
+    hosts.berth(0, &["drain", "host1"]).ok();
+    let stopped = std::time::Instant::now();
+    hosts.berth(0, &["drain", "--undo", "host1"]).ok();
+    hosts.berth(0, &["drain", "host0"]).ok();
+    until("the end of that timeout", PATIENCE, || {
+        (stopped.elapsed().as_secs() > 10).then_some(())
+    });
+    assert_eq!(running_on(&hosts, 1), ["web"]);
+}

@@ -171,7 +171,6 @@ fn a_project_goes_to_its_data_whichever_container_comes_first() {
     ];
     // What a `compose down` leaves on a host that is off.
     other.ok(&network);
-    other.ok(&["volume", "create", "--label", network[3], "shop_data"]);
     // The name of this project's volume only looks alike.
     docker.ok(&[
         "volume",

@@ -197,3 +197,31 @@ fn a_socket_in_use_stays_connected_with_the_other_hosts() {
         is_connected().then_some(())
     });
 }
+
+#[test]
+fn filters_of_a_list_work_across_hosts() {
+    let hosts = crate::cluster(2);
+    let docker = crate::door(&hosts, 0);
+    for (name, at) in [("first", 0), ("second", 1), ("third", 0), ("fourth", 1)] {
+        let constraint = format!("constraint:node==host{at}");
+        docker.ok(&["create", "--name", name, "-e", &constraint, "app", "true"]);
+    }
+    let list = |flags: &str| {
+        let arguments: Vec<&str> = ["ps", "-a", "--format={{.Names}}"]
+            .into_iter()
+            .chain(flags.split(' '))
+            .collect();
+        let mut names: Vec<String> = docker.ok(&arguments).lines().map(str::to_owned).collect();
+        names.sort();
+        names
+    };
+    assert_eq!(list("-f label=berth.host=host1"), ["fourth", "second"]);
+    assert_eq!(list("-f since=first -f before=fourth"), ["second", "third"]);
+    assert_eq!(list("-n 1 -f before=second"), ["first"]);
+    assert!(
+        docker
+            .run(&["ps", "-f", "since=missing"])
+            .stderr
+            .contains("missing")
+    );
+}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_compose::{Project, names, number_of, service_of};
+use berth_compose::{Project, is_unknown, names, number_of, service_of};
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 
@@ -87,7 +87,7 @@ pub(super) async fn ps(global: &Global, scene: &Scene, args: &ComposePsArgs) -> 
         let named =
             args.services.is_empty() || args.services.iter().any(|name| name == service_of(container));
         let shown = if states.is_empty() {
-            args.all || running
+            args.all || running || is_unknown(container)
         } else {
             states.contains(&container.state)
         };
@@ -232,7 +232,7 @@ pub(super) async fn top(scene: &Scene, services: &[String]) -> Outcome {
     let mut rows: Vec<&ContainerSummary> = found
         .containers
         .iter()
-        .filter(|row| row.state == "running")
+        .filter(|row| row.state == "running" || is_unknown(row))
         .filter(|row| services.is_empty() || services.iter().any(|name| name == service_of(row)))
         .collect();
     rows.sort_by_key(|row| (service_of(row), number_of(row)));

@@ -1,6 +1,6 @@
 //! What is done to running services: `pause`, `wait`, `cp`, `stats`; and `version`.
 
-use berth_compose::{DownOptions, Found, Plan, names, number_of, service_of};
+use berth_compose::{DownOptions, Found, Plan, is_unknown, names, number_of, service_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
 use tokio::task::JoinSet;
@@ -53,7 +53,7 @@ pub(super) async fn pause(scene: &Scene, services: &[String], pauses: bool) -> O
     let state = if pauses { "running" } else { "paused" };
     for container in containers(&found, services)
         .into_iter()
-        .filter(|container| container.state == state)
+        .filter(|container| container.state == state || is_unknown(container))
     {
         if pauses {
             scene.client.pause(&container.id).await?;

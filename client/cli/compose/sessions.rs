@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
-use berth_compose::{Found, OneOff, Project, UpOptions, number_of, service_of};
+use berth_compose::{Found, OneOff, Project, UpOptions, is_unknown, number_of, service_of};
 use berth_sdk::{EngineClient, Size};
 use berth_wire::docker::{ContainerSummary, DetachKeys};
 
@@ -24,9 +24,9 @@ pub(super) fn one_of<'a>(
         .containers
         .iter()
         .filter(|container| service_of(container) == service);
-    let running = own.filter(|container| container.state == "running");
+    let running = own.filter(|container| container.state == "running" || is_unknown(container));
     let meant = running.filter(|container| index.is_none_or(|index| number_of(container) == index));
-    let first = meant.min_by_key(|container| number_of(container));
+    let first = meant.min_by_key(|container| (is_unknown(container), number_of(container)));
     first.ok_or_else(|| match index {
         Some(index) => Failure::usage(format!("service {service:?} has no running container {index}")),
         None => Failure::usage(format!("service {service:?} is not running")),

@@ -143,6 +143,24 @@ impl ProcessStore {
         }
         Ok(())
     }
+
+    async fn restart_isolated(&self) -> anyhow::Result<String> {
+        let mut node = self.node.lock().await;
+        if let Some(node) = node.take() {
+            node.shutdown().await;
+        }
+        let mut config = config::node(&self.flags, &self.data_dir, Names::Berth)?;
+        for address in config
+            .client_listen
+            .iter_mut()
+            .chain(&mut config.tls.client_listen)
+        {
+            address.set_port(0);
+        }
+        let started = timeout(LONGEST_START, Node::start(config)).await;
+        let started = node.insert(started.context("the store did not start in time")??);
+        Ok(started.client_urls().join(","))
+    }
 }
 
 /// A member that other hosts know by its certificate.
@@ -216,6 +234,11 @@ impl StoreHalf for ProcessStore {
         // A store starts on the thread that asks for it; the others go on.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.exchange(to)));
         Box::pin(std::future::ready(exchanged.map_err(refused)))
+    }
+
+    fn isolate(&self) -> Working<'_, String> {
+        let urls = tokio::task::block_in_place(|| Handle::current().block_on(self.restart_isolated()));
+        Box::pin(std::future::ready(urls.map_err(refused)))
     }
 
     fn retire_saved_store(&self) -> Result<(), ClusterError> {

@@ -29,8 +29,8 @@ pub use error::{ComposeError, Place};
 pub use load::{Around, Asked};
 pub use mounts::Upload;
 pub use plan::{
-    Call, DownOptions, Found, Images, OnExisting, OneOff, Plan, Recreate, Step, UpOptions, number_of,
-    service_of,
+    Call, DownOptions, Found, Images, OnExisting, OneOff, Plan, Recreate, Step, UpOptions, is_unknown,
+    number_of, service_of,
 };
 pub use project::{Network, Project, Volume};
 pub use service::{

@@ -8,8 +8,6 @@ pub const PROJECT: &str = "com.docker.compose.project";
 pub const SERVICE: &str = "com.docker.compose.service";
 /// Which one of its service a container is, from 1 on.
 pub const NUMBER: &str = "com.docker.compose.container-number";
-/// The anonymous volumes that a container took over by name, separated by commas. The engine does not remove those with it.
-pub(crate) const TAKEN_VOLUMES: &str = "berth.compose.taken-volumes";
 /// The host of a container, in lists of a cluster socket.
 pub(crate) const HOST: &str = "berth.host";
 /// `True` for a container that `run` made.

@@ -11,7 +11,7 @@ use std::fmt;
 use berth_wire::docker::{CreateRequest, NetworkCreate, VolumeCreate};
 
 pub use existing::{DownOptions, Images, OnExisting};
-pub use found::{Found, number_of, service_of};
+pub use found::{Found, is_unknown, number_of, service_of};
 pub use one_off::OneOff;
 pub use up::{Recreate, UpOptions};
 

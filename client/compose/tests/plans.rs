@@ -241,29 +241,25 @@ fn down_leaves_nothing_that_is_meant() {
 }
 
 #[test]
-fn down_removes_the_anonymous_volumes_that_were_taken_over() {
+fn a_container_on_a_silent_host_may_run() {
     let shop = project(SHOP);
     let mut engine = Engine::with_images(&shop);
     engine.carry_out(&shop.up(&engine.found, &UpOptions::default()).expect("a plan"));
-    let mounts = engine.container("shop-db-1").mounts.clone();
-    let recreate = UpOptions {
-        recreate: Recreate::Always,
-        ..UpOptions::default()
-    };
-    engine.carry_out(&shop.up(&engine.found, &recreate).expect("a plan"));
-    engine.container("shop-db-1").mounts.clone_from(&mounts);
-    for volumes in [false, true] {
-        let options = DownOptions {
-            volumes,
-            ..DownOptions::default()
-        };
-        let plan = Plan::down(&engine.found, "shop", Some(&shop), &options);
-        let mut calls = plan.steps.iter().map(|step| &step.call);
-        assert_eq!(
-            calls.any(|call| matches!(call, Call::RemoveVolume(name) if *name == mounts[0].name)),
-            volumes
-        );
+    for container in &mut engine.found.containers {
+        "unknown".clone_into(&mut container.state);
     }
+    let count = |what| Plan::on_existing(&engine.found, None, &[], what).steps.len();
+    assert_eq!(
+        [OnExisting::Start, OnExisting::Stop, OnExisting::Kill].map(count),
+        [3; 3]
+    );
+    assert_eq!(
+        count(OnExisting::Remove {
+            volumes: false,
+            stop: false
+        }),
+        0
+    );
 }
 
 #[test]

@@ -34,6 +34,7 @@ use crate::transport::http::BufferedResponse;
 use crate::transport::tls::CONNECT_TIMEOUT;
 use head::Head;
 
+mod age_filters;
 mod commands;
 mod create;
 mod events;

@@ -188,7 +188,9 @@ fn of_container(evidence: &Evidence) -> Option<Verdict> {
     {
         return None;
     }
-    let unknown = || "its engine registers in no store, or in another one".to_owned();
+    let unknown = || {
+        "it is not registered: it is starting or moving, or its engine registers in no store or in another one".to_owned()
+    };
     Some(Verdict {
         name: container.name.clone(),
         id: container.id.clone(),

@@ -7,7 +7,6 @@ use berth_wire::docker::{ContainerSummary, CreateRequest};
 use super::Call;
 use super::found::{is_running, name_of, number_of};
 use super::up::{Making, Recreate};
-use crate::names;
 use crate::service::{Other, Service};
 
 /// Letters of an id that begin the name of a container until the old one is gone.
@@ -214,7 +213,6 @@ fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary) {
         .chain(request.host_config.tmpfs.keys().map(String::as_str))
         .map(|path| path.trim_end_matches('/').to_owned())
         .collect();
-    let mut taken = Vec::new();
     for mount in old
         .mounts
         .iter()
@@ -223,14 +221,7 @@ fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary) {
         if !mounted.contains(mount.destination.trim_end_matches('/')) {
             binds.push(format!("{}:{}", mount.name, mount.destination));
             request.config.volumes.remove(&mount.destination);
-            taken.push(mount.name.as_str());
         }
-    }
-    if !taken.is_empty() {
-        request
-            .config
-            .labels
-            .insert(names::TAKEN_VOLUMES.to_owned(), taken.join(","));
     }
     if binds.is_empty() {
         request.host_config.binds = None;
@@ -238,6 +229,6 @@ fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary) {
 }
 
 /// The engine's own names are 64 hexadecimal digits.
-pub(super) fn is_anonymous(name: &str) -> bool {
+fn is_anonymous(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

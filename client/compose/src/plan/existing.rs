@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 
-use super::container::is_anonymous;
-use super::found::{is_one_off, is_running, name_of, service_of};
+use super::found::{is_one_off, is_running, is_unknown, name_of, service_of};
 use super::{Call, Found, Plan};
 use crate::names;
 use crate::project::Project;
@@ -163,13 +162,14 @@ impl Plan {
         let name = name_of(container).to_owned();
         let about = format!("Container {name}");
         let running = is_running(container);
+        let may_run = running || is_unknown(container);
         let id = container.id.clone();
         let step = match what {
             OnExisting::Start if !running => self.add(about, Call::Start(id), before),
-            OnExisting::Stop if running => self.add(about, Call::Stop(id), before),
-            OnExisting::Kill if running => self.add(about, Call::Kill(id), Vec::new()),
+            OnExisting::Stop if may_run => self.add(about, Call::Stop(id), before),
+            OnExisting::Kill if may_run => self.add(about, Call::Kill(id), Vec::new()),
             OnExisting::Restart => self.add(about, Call::Restart(id), before),
-            OnExisting::Remove { volumes, stop } if stop || !running => {
+            OnExisting::Remove { volumes, stop } if stop || !may_run => {
                 let stopped =
                     running.then(|| self.add(about.as_str(), Call::Stop(id.clone()), before.clone()));
                 let after = stopped.map_or(before, |step| vec![step]);
@@ -209,9 +209,6 @@ impl Plan {
             stop: true,
         };
         let removed = plan.each(&meant, &needs, what);
-        if options.volumes {
-            plan.taken_volumes(&meant, &removed);
-        }
         if !named.is_empty() {
             return plan;
         }
@@ -225,29 +222,6 @@ impl Plan {
         plan.shared(found, name, options, &removed);
         plan.images(&meant, project, options, &removed);
         plan
-    }
-
-    fn taken_volumes(&mut self, containers: &[&ContainerSummary], removed: &[usize]) {
-        let taken = containers.iter().flat_map(|container| {
-            // An image can have the label too, so only volumes that are mounted count.
-            let label = container
-                .labels
-                .get(names::TAKEN_VOLUMES)
-                .map_or("", String::as_str);
-            let mounted = container.mounts.iter().map(|mount| mount.name.as_str());
-            mounted.filter(move |name| is_anonymous(name) && label.contains(name))
-        });
-        for volume in taken.collect::<BTreeSet<_>>() {
-            let step = self.add(
-                format!("Volume {volume}"),
-                Call::RemoveVolume(volume.to_owned()),
-                removed.to_vec(),
-            );
-            // Other containers may use it.
-            if let Some(step) = self.steps.get_mut(step) {
-                step.optional = true;
-            }
-        }
     }
 
     fn shared(&mut self, found: &Found, name: &str, options: &DownOptions, removed: &[usize]) {

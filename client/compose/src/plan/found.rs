@@ -51,6 +51,12 @@ pub(crate) fn is_running(container: &ContainerSummary) -> bool {
     ["running", "restarting", "paused"].contains(&container.state.as_str())
 }
 
+/// Whether a container is on a host of a cluster that does not answer. It may be in any state.
+#[must_use]
+pub fn is_unknown(container: &ContainerSummary) -> bool {
+    container.state == "unknown"
+}
+
 impl Found {
     /// Two hosts of a cluster that each have the same replica: they run projects of their own under one name.
     pub(crate) fn twin_hosts(&self) -> Option<[&str; 2]> {

@@ -75,7 +75,7 @@ impl Project {
     pub fn up(&self, found: &Found, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = found.twin_hosts() {
             return Err(ComposeError::Asked(format!(
-                "{one} and {other} each have a project {}: use the socket of the host that you mean, or remove the project on one",
+                "{one} and {other} each have a project {}: use the socket of the host that you mean, or remove the surplus containers",
                 self.name
             )));
         }

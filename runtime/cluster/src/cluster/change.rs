@@ -194,7 +194,7 @@ impl Cluster {
                 .map(|text| with_port(text, PORT))
                 .collect();
         }
-        let kept = OwnKeys::select(&self.store, &self.settings.services, request).await?;
+        OwnKeys::select(&self.store, &self.settings.services, request).await?;
         let other = first_address(&token.addresses).await;
         let addresses = resolve(
             &request.listen_addr,
@@ -241,24 +241,57 @@ impl Cluster {
             peers: admission.peers,
             ..own
         };
-        let begun = self.enter(&own, listener, kept).await;
-        if begun.is_err() {
-            self.withdraw(&own, &token.addresses).await;
-            self.fall_back(StoreRole::Alone).await;
+        match self.enter(&own, listener, request).await {
+            Ok(copied) => copied.map_err(|error| {
+                ClusterError::unavailable(format!(
+                    "this host has joined the cluster, but not all its keys were written there ({error}). For the others: berth \
+                     leave, which brings its old store back, and join again"
+                ))
+            }),
+            Err(error) => Err(self.abort_join(&own, &token.addresses, error).await),
         }
-        begun
     }
 
-    async fn enter(&self, own: &OwnHost, listener: TcpListener, kept: OwnKeys) -> Result<(), ClusterError> {
+    async fn abort_join(&self, own: &OwnHost, members: &[String], error: ClusterError) -> ClusterError {
+        let is_withdrawn = self.withdraw(own, members).await;
+        self.fall_back(StoreRole::Alone).await;
+        if is_withdrawn {
+            return error;
+        }
+        ClusterError::unavailable(format!(
+            "{error}. If the cluster lists this host all the same: berth hosts rm {}",
+            own.name
+        ))
+    }
+
+    /// The keys to copy, read when no client can write any more.
+    async fn final_keys(&self, request: &JoinRequest) -> Result<OwnKeys, ClusterError> {
+        if !OwnKeys::are_read(request) {
+            return Ok(OwnKeys::default());
+        }
+        let endpoints = berth_sdk::parse_endpoints(&self.half.isolate().await?, None);
+        let store = endpoints.and_then(|endpoints| self.store.with_members(endpoints));
+        let store = store.map_err(|error| ClusterError::internal("calling this host's own store", &error))?;
+        OwnKeys::select(&store, &self.settings.services, request).await
+    }
+
+    /// The inner result is that of copying the host's keys. The cluster knows the host by then, so it stays joined.
+    async fn enter(
+        &self,
+        own: &OwnHost,
+        listener: TcpListener,
+        request: &JoinRequest,
+    ) -> Result<Result<(), ClusterError>, ClusterError> {
         check_members(&PeerTransport::open(self.folder.clone())?, &own.peers).await?;
         // The same address is about to lead to the cluster's store, where containers have other addresses.
         self.half.pause_registration(true).await?;
+        let kept = self.final_keys(request).await?;
         self.half.change(StoreRole::Nothing).await?;
         self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
         self.begin(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
-        kept.copy_to(&self.store).await?;
+        let copied = kept.copy_to(&self.store).await;
         self.half.advertise(self.advertised()).await?;
         // It is a host without a member, too; the upkeep tries again.
         if self.is_seen(own).await
@@ -270,14 +303,15 @@ impl Cluster {
                 "the store of this host stays a gateway for now"
             );
         }
-        Ok(())
+        Ok(copied)
     }
 
-    /// Takes back the admission of a host that could not join after all, through the hosts that have admitted it.
-    async fn withdraw(&self, own: &OwnHost, members: &[String]) {
+    /// Takes back the admission of a host that could not join after all, through the hosts that have admitted it. False
+    /// if that is not confirmed.
+    async fn withdraw(&self, own: &OwnHost, members: &[String]) -> bool {
         self.stop_agents().await;
         let Ok(transport) = PeerTransport::open(self.folder.clone()) else {
-            return;
+            return false;
         };
         // Without its document the host is not let in any more, so that goes last. Its lease expires.
         for kind in ["status", "hosts"] {
@@ -296,8 +330,10 @@ impl Cluster {
                     "the cluster still lists this host: berth hosts rm {}",
                     own.name
                 );
+                return false;
             }
         }
+        true
     }
 }
 

@@ -9,6 +9,7 @@ use berth_etcd3::kv::{
 use berth_sdk::{EtcdClient, GetOptions, SetOptions, V3Error};
 use berth_wire::cluster::JoinRequest;
 use berth_wire::etcd::Node;
+use tokio::task::JoinSet;
 
 use crate::error::ClusterError;
 
@@ -16,6 +17,10 @@ use crate::error::ClusterError;
 const NAMED: usize = 5;
 /// Keys of v3 in one response.
 const PAGE: i64 = 32;
+const CONCURRENT_WRITES: usize = 16;
+/// etcd's error codes for a key whose place is taken: not a file, not a directory, and key exists.
+const TAKEN: [u16; 3] = [102, 104, 105];
+const COPYING: &str = "writing this host's keys to the cluster's store";
 
 /// What users have written. Engines register their containers again, and the holder of a v3 lease writes its keys again.
 #[derive(Debug, Default)]
@@ -25,6 +30,11 @@ pub(super) struct OwnKeys {
 }
 
 impl OwnKeys {
+    /// False if the request leaves all keys behind.
+    pub(super) fn are_read(request: &JoinRequest) -> bool {
+        request.keep_keys || !request.drop_keys
+    }
+
     /// The keys to copy. An error if there are some, and the request does not say what becomes of them.
     pub(super) async fn select(
         store: &EtcdClient,
@@ -32,12 +42,12 @@ impl OwnKeys {
         request: &JoinRequest,
     ) -> Result<Self, ClusterError> {
         let mut keys = Self::default();
-        if request.drop_keys && !request.keep_keys {
+        if !Self::are_read(request) {
             return Ok(keys);
         }
         let options = GetOptions {
             recursive: true,
-            ..GetOptions::default()
+            quorum: true,
         };
         let root = store.get("/", options).await;
         let root = root
@@ -71,50 +81,70 @@ impl OwnKeys {
 
     /// Writes those that the store does not have.
     pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
-        const ACTION: &str = "writing this host's keys to the cluster's store";
-        for (key, node) in self.v2 {
-            let options = SetOptions {
-                prev_exist: Some(false),
-                ttl: node
-                    .ttl
-                    .and_then(|ttl| u64::try_from(ttl).ok())
-                    .filter(|ttl| *ttl > 0),
-                ..SetOptions::default()
-            };
-            match store.set(&key, &node.value.unwrap_or_default(), &options).await {
-                Err(error) if error.store_code().is_none() => {
-                    return Err(ClusterError::internal(ACTION, &error));
-                }
-                Err(_) => warn_taken(&key),
-                Ok(_) => {}
-            }
-        }
-        for pair in self.v3 {
-            let name = v3_name(&pair);
-            let is_free = Compare {
-                key: pair.key.clone(),
-                target: CompareTarget::Create as i32,
-                create_revision: Some(0),
-                ..Compare::default()
-            };
-            let request = TxnRequest {
-                compare: vec![is_free],
-                ..TxnRequest::only(PutRequest {
-                    key: pair.key,
-                    value: pair.value,
-                    ..PutRequest::default()
-                })
-            };
-            let response: Result<TxnResponse, V3Error> = store.v3("kv/txn", &request).await;
-            if !response
-                .map_err(|error| ClusterError::internal(ACTION, &error))?
-                .succeeded
-            {
-                warn_taken(&name);
-            }
-        }
-        Ok(())
+        at_once(self.v2.into_values().map(|node| copy_v2(store.clone(), node))).await?;
+        at_once(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await
     }
+}
+
+/// Runs several writes at a time, so that they share the store's flushes. Ends at the first error.
+async fn at_once<F>(mut writes: impl Iterator<Item = F>) -> Result<(), ClusterError>
+where
+    F: Future<Output = Result<(), ClusterError>> + Send + 'static,
+{
+    let mut running = JoinSet::new();
+    loop {
+        running.extend(writes.by_ref().take(CONCURRENT_WRITES - running.len()));
+        match running.join_next().await {
+            Some(ended) => ended.map_err(|error| ClusterError::internal(COPYING, &error))??,
+            None => return Ok(()),
+        }
+    }
+}
+
+async fn copy_v2(store: EtcdClient, node: Node) -> Result<(), ClusterError> {
+    let options = SetOptions {
+        prev_exist: Some(false),
+        ttl: node
+            .ttl
+            .and_then(|ttl| u64::try_from(ttl).ok())
+            .filter(|ttl| *ttl > 0),
+        ..SetOptions::default()
+    };
+    match store
+        .set(&node.key, &node.value.unwrap_or_default(), &options)
+        .await
+    {
+        Ok(_) => {}
+        Err(error) if error.store_code().is_some_and(|code| TAKEN.contains(&code)) => warn_taken(&node.key),
+        Err(error) => return Err(ClusterError::internal(COPYING, &error)),
+    }
+    Ok(())
+}
+
+async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> {
+    let name = v3_name(&pair);
+    let is_free = Compare {
+        key: pair.key.clone(),
+        target: CompareTarget::Create as i32,
+        create_revision: Some(0),
+        ..Compare::default()
+    };
+    let request = TxnRequest {
+        compare: vec![is_free],
+        ..TxnRequest::only(PutRequest {
+            key: pair.key,
+            value: pair.value,
+            ..PutRequest::default()
+        })
+    };
+    let response: Result<TxnResponse, V3Error> = store.v3("kv/txn", &request).await;
+    if !response
+        .map_err(|error| ClusterError::internal(COPYING, &error))?
+        .succeeded
+    {
+        warn_taken(&name);
+    }
+    Ok(())
 }
 
 fn warn_taken(key: &str) {

@@ -27,6 +27,9 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
     fn change(&self, to: StoreRole) -> Working<'_, ()>;
 
+    /// Closes the store to its clients, and serves its data on other ports until the next [`Self::change`]. Returns their URLs.
+    fn isolate(&self) -> Working<'_, String>;
+
     /// Sets aside the data saved by an earlier join, so that a later `leave` does not take it for that of the next join.
     ///
     /// # Errors

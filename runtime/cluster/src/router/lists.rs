@@ -33,6 +33,22 @@ fn filters(head: &Head) -> BTreeMap<String, Vec<String>> {
         .collect()
 }
 
+/// Takes out the filters that engines do not know: classic Swarm's `node`, and the label that this socket adds.
+fn take_host_filters(filters: &mut BTreeMap<String, Vec<String>>) -> impl Fn(&HostDocument) -> bool + use<> {
+    let nodes = filters.remove("node").unwrap_or_default();
+    let labels = filters.remove("label").unwrap_or_default().into_iter();
+    let (own, others): (Vec<_>, Vec<_>) =
+        labels.partition(|label| label.split('=').next() == Some(merge::HOST_LABEL));
+    if !others.is_empty() {
+        filters.insert("label".to_owned(), others);
+    }
+    move |host| {
+        let mut values = own.iter().filter_map(|label| label.split_once('='));
+        values.all(|(_, name)| name == host.name)
+            && (nodes.is_empty() || nodes.iter().any(|node| *node == host.name || *node == host.id))
+    }
+}
+
 /// Whether a request has the filter `node`.
 pub(super) fn names_node(head: &Head) -> bool {
     filters(head).contains_key("node")
@@ -84,25 +100,30 @@ fn is_replaced(view: &View, host: &str, id: &str) -> bool {
 
 impl Router {
     pub(super) async fn containers(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        let mut filters = filters(head);
-        // Classic Swarm had this filter, which engines do not know.
-        let nodes = filters.remove("node").unwrap_or_default();
-        let target = if nodes.is_empty() {
-            head.target.clone()
-        } else {
+        let asked = filters(head);
+        let mut filters = asked.clone();
+        let is_wanted = take_host_filters(&mut filters);
+        let ages = self.take_age_filters(&mut filters).await;
+        let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
+        let limit = limit.filter(|limit: &usize| *limit > 0);
+        let mut forwarded = head.clone();
+        if filters != asked {
             let others = json!(filters).to_string();
-            head.with_parameter("filters", if filters.is_empty() { "" } else { &others })
-        };
+            forwarded.target = head.with_parameter("filters", if filters.is_empty() { "" } else { &others });
+        }
+        if limit.is_some() && !ages.is_empty() {
+            // The limit counts what has passed the filters.
+            forwarded.target = forwarded.with_parameter("limit", &i32::MAX.to_string());
+        }
         let before = self.store.snapshot();
-        let mut responses = self.ask_all(&target).await;
+        let mut responses = self.ask_all(&forwarded.target).await;
         if let Some(error) = local_error(&responses) {
             return Ok(error);
         }
-        responses.retain(|(host, _)| {
-            nodes.is_empty() || nodes.iter().any(|node| *node == host.name || *node == host.id)
-        });
+        responses.retain(|(host, _)| is_wanted(host));
         let view = self.store.snapshot();
-        let lists = responses.iter().map(|(host, response)| {
+        let mut lists = Vec::new();
+        for (host, response) in &responses {
             let mut rows = match response {
                 Ok(response) => rows(response),
                 Err(_) => self.last_known(host, head.flag("all"), &filters),
@@ -121,11 +142,10 @@ impl Router {
                     rows.push(row);
                 }
             }
-            Rows { host, rows }
-        });
-        let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
-        let limit = limit.filter(|limit: &usize| *limit > 0);
-        Route::json(&merge::containers(lists.collect(), &view, limit))
+            let rows = self.filter_by_age(&host.id, rows, &ages).await;
+            lists.push(Rows { host, rows });
+        }
+        Route::json(&merge::containers(lists, &view, limit))
     }
 
     /// The last reported containers of a host that does not respond. Their state is unknown.

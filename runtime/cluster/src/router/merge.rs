@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 
 use crate::state::view::View;
 
+/// The label that names the host of a container in a list.
+pub(super) const HOST_LABEL: &str = "berth.host";
+
 /// A host's response, or its last report.
 pub(super) struct Rows<'a> {
     pub(super) host: &'a HostDocument,
@@ -71,7 +74,7 @@ fn names_of(row: &Value) -> impl Iterator<Item = &str> {
 
 /// Says where a container is: for people in its status, before what that has in brackets at its end; for programs by a label.
 fn name_host(row: &mut Value, host: &str) {
-    row["Labels"]["berth.host"] = json!(host);
+    row["Labels"][HOST_LABEL] = json!(host);
     let status = row["Status"].as_str().unwrap_or_default();
     if row["State"] != "unknown" {
         let at = status

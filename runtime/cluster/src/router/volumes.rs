@@ -86,13 +86,16 @@ impl Router {
     /// so those are asked for that are named as Compose does it.
     pub(super) async fn host_of_project(self: &Arc<Self>, project: &str) -> Option<String> {
         let (view, prefix) = (self.store.snapshot(), format!("{project}_"));
-        let names = view.status.values().flat_map(|status| &status.inventory.volumes);
+        let ready = view.status.iter().filter(|(host, _)| view.is_ready(host));
+        let names = ready.flat_map(|(_, status)| &status.inventory.volumes);
         let names: BTreeSet<&String> = names.filter(|name| name.starts_with(&prefix)).collect();
         let mut found = None;
         for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
             if let Ok(Location::Hosts(holders)) = self.locate_volume(name).await
                 && let Some((host, volume)) = holders.into_iter().next()
-                && volume["Labels"][COMPOSE_PROJECT] == project
+                && !volume.is_null()
+                // One without the label was made by hand, as for restoring a backup.
+                && volume["Labels"][COMPOSE_PROJECT].as_str().is_none_or(|owner| owner == project)
             {
                 if host == self.identity.id {
                     return None;

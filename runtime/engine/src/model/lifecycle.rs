@@ -256,6 +256,11 @@ impl Lifecycle {
         }
     }
 
+    /// Numbers its runs and waits from here on.
+    pub(crate) fn number_from(&mut self, first: u64) {
+        (self.run_number, self.wait_number) = (first, first);
+    }
+
     /// The same container with a policy, by which it has been started again so often.
     pub(crate) fn with_policy(mut self, policy: Policy, restarted: u64) -> Self {
         self.restarts = Restarts::resumed(policy, restarted);

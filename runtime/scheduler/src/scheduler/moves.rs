@@ -141,7 +141,7 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    /// The containers of a host that an operator has removed went with it.
+    /// The containers of a host that an operator has removed went with it. It may still run, and then keeps them.
     fn forget(&mut self, group: &Group<'a>) {
         let home = group.home();
         for member in group
@@ -151,7 +151,12 @@ impl<'a> Round<'a, '_> {
         {
             let mut writes = self.writes();
             writes.if_missing(keys::of("hosts", home));
-            self.send(writes.retire(member.id, member.container));
+            if member.container.holder() == Some(home) {
+                writes.if_unchanged(member.id, member.container).forget(member.id);
+            } else {
+                writes.retire(member.id, member.container);
+            }
+            self.send(&mut writes);
         }
     }
 

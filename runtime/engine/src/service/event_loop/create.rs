@@ -72,7 +72,11 @@ impl EventLoop {
         }
         self.names.take(&name, &id);
         self.emit(&container, "create", []);
-        self.containers.insert(id.clone(), Entry::new(container));
+        // A container that a cluster moves away and back keeps its id, and timers of its earlier life may be pending.
+        let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
+        entry.life.number_from(first);
+        entry.probes = first;
+        self.containers.insert(id.clone(), entry);
         self.send_log(&id);
         Ok(Created {
             id,

@@ -1,0 +1,66 @@
+//! The filters `since` and `before` of a container list. They name a container, which only one engine knows.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::Router;
+
+/// A time of creation, and how that of a listed container compares with it.
+pub(super) type AgeFilter = (OffsetDateTime, Ordering);
+
+impl Router {
+    /// Takes both filters out. One whose container cannot be inspected stays, so that the engine rejects it.
+    pub(super) async fn take_age_filters(
+        self: &Arc<Self>,
+        filters: &mut BTreeMap<String, Vec<String>>,
+    ) -> Vec<AgeFilter> {
+        let mut taken = Vec::new();
+        for (kind, order) in [("since", Ordering::Greater), ("before", Ordering::Less)] {
+            for reference in filters.remove(kind).unwrap_or_default() {
+                let created = match self.find_container(&reference).await {
+                    Ok((host, id)) => self.created(&host, &id).await,
+                    Err(_) => None,
+                };
+                match created {
+                    Some(created) => taken.push((created, order)),
+                    None => filters.entry(kind.to_owned()).or_default().push(reference),
+                }
+            }
+        }
+        taken
+    }
+
+    /// The rows of a host that pass. A row has only the second of its creation, so the host is asked where that does not decide.
+    pub(super) async fn filter_by_age(
+        &self,
+        host: &str,
+        rows: Vec<Value>,
+        filters: &[AgeFilter],
+    ) -> Vec<Value> {
+        let mut passed = Vec::new();
+        'rows: for row in rows {
+            for (time, wanted) in filters {
+                let mut order = row["Created"].as_i64().cmp(&Some(time.unix_timestamp()));
+                if order == Ordering::Equal && row["State"] != "unknown" {
+                    let created = self.created(host, row["Id"].as_str().unwrap_or_default()).await;
+                    order = created.map_or(order, |created| created.cmp(time));
+                }
+                if order != *wanted {
+                    continue 'rows;
+                }
+            }
+            passed.push(row);
+        }
+        passed
+    }
+
+    async fn created(&self, host: &str, id: &str) -> Option<OffsetDateTime> {
+        let container = self.engines.on(host).container(id).await.ok()??;
+        OffsetDateTime::parse(&container.created, &Rfc3339).ok()
+    }
+}
