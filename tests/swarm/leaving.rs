@@ -203,3 +203,12 @@ fn keys_that_are_written_during_a_join_are_kept() {
         assert!(crate::keys(&hosts, 0, "GET", &key, "").is_some(), "{key}");
     }
 }
+
+#[test]
+fn a_token_that_names_only_the_joining_host_is_refused() {
+    let hosts = cluster(1);
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    hosts.berth(0, &["leave"]).ok();
+    let refused = hosts.berth(0, &["join", line.trim_start_matches("berth join ")]);
+    refused.refused("the token names only this host");
+}

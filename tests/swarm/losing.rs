@@ -99,6 +99,32 @@ fn a_host_that_has_another_address_is_found_again() {
 }
 
 #[test]
+fn a_gateway_finds_members_that_have_all_got_new_addresses() {
+    let mut hosts = crate::cluster(4);
+    hosts.power_off(3);
+    for at in 0..3 {
+        let (old, new) = (at + 1, at + 101);
+        crate::shell(
+            &hosts,
+            at,
+            &format!("ip addr del 192.0.2.{old}/24 dev eth0; ip addr add 192.0.2.{new}/24 dev eth0"),
+        );
+        until("the new address", PATIENCE, || {
+            let knows = |other: u8| {
+                listed(&hosts, other)
+                    .iter()
+                    .any(|row| row["host"]["address"] == format!("192.0.2.{new}"))
+            };
+            (0..3).all(knows).then_some(())
+        });
+    }
+    put(&hosts, 0, "moved", "yes");
+    hosts.lan.heal();
+    hosts.begin(3, "host3");
+    expect_key(&hosts, 3, "moved", "yes");
+}
+
+#[test]
 fn a_join_counts_and_keeps_v3_keys_and_static_services() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);

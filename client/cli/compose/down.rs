@@ -24,5 +24,13 @@ pub(super) async fn down(scene: &Scene, args: &DownArgs) -> Outcome {
         .grace(args.timeout)
         .carry_out(plan)
         .await?;
+    // A cluster lists no volumes of a silent host, but names that host when it is asked for one.
+    let declared = scene.project.iter().flat_map(|project| project.volumes.values());
+    for volume in declared.filter(|volume| args.volumes && args.services.is_empty() && !volume.external) {
+        match scene.client.inspect_volume(&volume.create.name).await {
+            Err(error) if error.engine_status() != Some(404) => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
+    }
     Ok(0)
 }

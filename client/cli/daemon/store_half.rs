@@ -111,8 +111,7 @@ impl ProcessStore {
         Ok(Some(config))
     }
 
-    async fn exchange(&self, role: StoreRole) -> anyhow::Result<()> {
-        let mut node = self.node.lock().await;
+    fn check_exchangeable(&self) -> anyhow::Result<()> {
         if self.flags.initial_cluster.is_some()
             || self.flags.discovery.is_some()
             || self.flags.discovery_srv.is_some()
@@ -122,6 +121,12 @@ impl ProcessStore {
                  a store of their own"
             );
         }
+        Ok(())
+    }
+
+    async fn exchange(&self, role: StoreRole) -> anyhow::Result<()> {
+        let mut node = self.node.lock().await;
+        self.check_exchangeable()?;
         if let Some(node) = node.take() {
             node.shutdown().await;
         }
@@ -146,6 +151,7 @@ impl ProcessStore {
 
     async fn restart_isolated(&self) -> anyhow::Result<String> {
         let mut node = self.node.lock().await;
+        self.check_exchangeable()?;
         if let Some(node) = node.take() {
             node.shutdown().await;
         }
@@ -234,6 +240,10 @@ impl StoreHalf for ProcessStore {
         // A store starts on the thread that asks for it; the others go on.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.exchange(to)));
         Box::pin(std::future::ready(exchanged.map_err(refused)))
+    }
+
+    fn check(&self) -> Result<(), ClusterError> {
+        self.check_exchangeable().map_err(refused)
     }
 
     fn isolate(&self) -> Working<'_, String> {

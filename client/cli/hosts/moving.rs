@@ -93,6 +93,17 @@ async fn follow_drain(
         all = engine.placements(None).await?;
         let drained = host(engine, name).await?;
         if drained.settings.availability != Availability::Drain {
+            let begun = all
+                .iter()
+                .filter(|row| open.contains_key(&row.id) && row.host != name);
+            for row in begun {
+                note(&format!(
+                    "{} had begun to move, and goes on to {}{}",
+                    row.name,
+                    row.host,
+                    left_data(row)
+                ));
+            }
             return Err(Failure::usage(format!("{name} is no longer drained")));
         }
         for (id, mut progress) in std::mem::take(&mut open) {

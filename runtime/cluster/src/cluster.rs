@@ -292,6 +292,11 @@ impl Cluster {
             Arc::clone(&joined.identity),
             Arc::clone(&joined.store),
         ));
+        agents.spawn(crate::membership::announce_member::run(
+            Arc::clone(&joined.identity),
+            Arc::clone(&joined.store),
+            Arc::clone(&joined.transport),
+        ));
         agents.spawn(upkeep::run(self.this.clone(), Arc::clone(joined)));
         agents
     }
@@ -334,6 +339,7 @@ impl Cluster {
                     identity: Arc::clone(&joined.identity),
                     store: Arc::clone(&joined.store),
                     transport: Arc::clone(&joined.transport),
+                    upstreams: Arc::clone(&joined.upstreams),
                     engine: self.settings.engine.clone(),
                     member: store_at.subscribe(),
                 };

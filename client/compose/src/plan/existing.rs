@@ -220,7 +220,7 @@ impl Plan {
             ));
         }
         plan.shared(found, name, options, &removed);
-        plan.images(&meant, project, options, &removed);
+        plan.images((found, &meant), project, options, &removed);
         plan
     }
 
@@ -247,12 +247,15 @@ impl Plan {
 
     fn images(
         &mut self,
-        containers: &[&ContainerSummary],
+        (found, containers): (&Found, &[&ContainerSummary]),
         project: Option<&Project>,
         options: &DownOptions,
         removed: &[usize],
     ) {
-        let services = || project.into_iter().flat_map(|project| project.services.values());
+        let services = || {
+            let all = project.into_iter().flat_map(|project| project.services.values());
+            all.filter(|service| found.images.contains_key(&service.image))
+        };
         let used = containers.iter().map(|container| container.image.clone());
         let images: BTreeSet<String> = match options.images {
             None => return,

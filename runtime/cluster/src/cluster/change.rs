@@ -10,7 +10,7 @@ use http::Method;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::addresses::{first_address, resolve, with_port};
+use super::addresses::{first_address, is_own, resolve, with_port};
 use super::own_keys::OwnKeys;
 use super::upkeep::request_members;
 use super::{Cluster, listen};
@@ -52,6 +52,7 @@ impl Cluster {
         if self.joined().is_some() {
             return Err(already_joined());
         }
+        self.half.check()?;
         let addresses = resolve(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
         let id = random_id()?;
         let own = OwnHost {
@@ -186,14 +187,8 @@ impl Cluster {
         if self.joined().is_some() {
             return Err(already_joined());
         }
-        let mut token = Token::read(&request.join_token)?;
-        if !request.remote_addrs.is_empty() {
-            token.addresses = request
-                .remote_addrs
-                .iter()
-                .map(|text| with_port(text, PORT))
-                .collect();
-        }
+        self.half.check()?;
+        let token = read_token(request)?;
         OwnKeys::select(&self.store, &self.settings.services, request).await?;
         let other = first_address(&token.addresses).await;
         let addresses = resolve(
@@ -335,6 +330,28 @@ impl Cluster {
         }
         true
     }
+}
+
+/// The token of a request, with the addresses to ask.
+fn read_token(request: &JoinRequest) -> Result<Token, ClusterError> {
+    let mut token = Token::read(&request.join_token)?;
+    if !request.remote_addrs.is_empty() {
+        token.addresses = request
+            .remote_addrs
+            .iter()
+            .map(|text| with_port(text, PORT))
+            .collect();
+    }
+    let is_here = |endpoint: &String| {
+        let endpoint = endpoint.parse::<SocketAddr>().ok();
+        endpoint.is_some_and(|endpoint| endpoint.port() == PORT && is_own(&endpoint.ip().to_string()))
+    };
+    if request.listen_addr.is_empty() && !token.addresses.is_empty() && token.addresses.iter().all(is_here) {
+        return Err(ClusterError::bad_request(
+            "the token names only this host: run berth up on a host of the cluster, and use the line that it prints",
+        ));
+    }
+    Ok(token)
 }
 
 /// The host that has admitted this one may have been reached at another address than the one that it advertises.

@@ -91,6 +91,10 @@ impl Cluster {
             return Ok(());
         }
         joined.upstreams.members.send_replace(members.clone());
+        joined
+            .upstreams
+            .announced
+            .send_modify(|announced| drop(announced.take_if(|member| members.contains(member))));
         joined.identity.change_own(|own| own.peers = members).map(drop)
     }
 

@@ -28,6 +28,7 @@ use berth_scheduler::keys::{membership, of as key};
 pub(crate) const JOIN: &str = "/join";
 pub(crate) const RENEW: &str = "/renew";
 pub(crate) const DUPLICATE: &str = "/duplicate";
+pub(crate) const MEMBER: &str = "/member";
 pub(crate) const AUTHORITY_KEY: &str = "/authority";
 
 /// Where other hosts reach one, unless something else is said.

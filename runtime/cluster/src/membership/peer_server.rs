@@ -27,8 +27,9 @@ use crate::error::ClusterError;
 use crate::identity::Identity;
 use crate::identity::authority::Pair;
 use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY as AUTHORITY_KEY_FILE};
-use crate::membership::join::{self, AUTHORITY_KEY, DUPLICATE, Granted, JOIN, RENEW};
+use crate::membership::join::{self, AUTHORITY_KEY, DUPLICATE, Granted, JOIN, MEMBER, RENEW};
 use crate::state::ClusterStore;
+use crate::transport::relay::Upstreams;
 use crate::transport::tls::PeerTransport;
 use crate::transport::tls::{Purpose, holds_for, probe_silence};
 
@@ -51,6 +52,7 @@ pub(crate) struct PeerServer {
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
+    pub(crate) upstreams: Arc<Upstreams>,
     /// The socket of the engine.
     pub(crate) engine: PathBuf,
     /// Where the store of this host serves clients, if it is a member.
@@ -182,6 +184,10 @@ impl PeerServer {
                     tracing::error!(%address, "another machine has a copied disk of this host: run berth leave there, and then berth join");
                 }
                 document(&is_other)
+            }
+            (MEMBER, Some(_)) if self.is_known(caller) => {
+                self.upstreams.announced.send_replace(Some(read(request).await?));
+                document(&())
             }
             (AUTHORITY_KEY, Some(_)) if self.is_known(caller) => {
                 let text = self.identity.folder.read(AUTHORITY_KEY_FILE)?;

@@ -27,6 +27,12 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// Exchanges the store. The addresses for clients stay, also for those that are connected again and again.
     fn change(&self, to: StoreRole) -> Working<'_, ()>;
 
+    /// Whether the store can be exchanged at all.
+    ///
+    /// # Errors
+    /// When it belongs to a cluster that its flags name.
+    fn check(&self) -> Result<(), ClusterError>;
+
     /// Closes the store to its clients, and serves its data on other ports until the next [`Self::change`]. Returns their URLs.
     fn isolate(&self) -> Working<'_, String>;
 

@@ -9,22 +9,24 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::Router;
+use crate::error::ClusterError;
 
 /// A time of creation, and how that of a listed container compares with it.
 pub(super) type AgeFilter = (OffsetDateTime, Ordering);
 
 impl Router {
-    /// Takes both filters out. One whose container cannot be inspected stays, so that the engine rejects it.
+    /// Takes both filters out. One whose container does not exist stays, so that the engine rejects it.
     pub(super) async fn take_age_filters(
         self: &Arc<Self>,
         filters: &mut BTreeMap<String, Vec<String>>,
-    ) -> Vec<AgeFilter> {
+    ) -> Result<Vec<AgeFilter>, ClusterError> {
         let mut taken = Vec::new();
         for (kind, order) in [("since", Ordering::Greater), ("before", Ordering::Less)] {
             for reference in filters.remove(kind).unwrap_or_default() {
                 let created = match self.find_container(&reference).await {
-                    Ok((host, id)) => self.created(&host, &id).await,
-                    Err(_) => None,
+                    Ok((host, id)) => self.created(&host, &id).await?,
+                    Err(error) if error.status() == 404 => None,
+                    Err(error) => return Err(error),
                 };
                 match created {
                     Some(created) => taken.push((created, order)),
@@ -32,7 +34,7 @@ impl Router {
                 }
             }
         }
-        taken
+        Ok(taken)
     }
 
     /// The rows of a host that pass. A row has only the second of its creation, so the host is asked where that does not decide.
@@ -48,7 +50,7 @@ impl Router {
                 let mut order = row["Created"].as_i64().cmp(&Some(time.unix_timestamp()));
                 if order == Ordering::Equal && row["State"] != "unknown" {
                     let created = self.created(host, row["Id"].as_str().unwrap_or_default()).await;
-                    order = created.map_or(order, |created| created.cmp(time));
+                    order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
                 if order != *wanted {
                     continue 'rows;
@@ -59,8 +61,8 @@ impl Router {
         passed
     }
 
-    async fn created(&self, host: &str, id: &str) -> Option<OffsetDateTime> {
-        let container = self.engines.on(host).container(id).await.ok()??;
-        OffsetDateTime::parse(&container.created, &Rfc3339).ok()
+    async fn created(&self, host: &str, id: &str) -> Result<Option<OffsetDateTime>, ClusterError> {
+        let container = self.engines.on(host).container(id).await?;
+        Ok(container.and_then(|container| OffsetDateTime::parse(&container.created, &Rfc3339).ok()))
     }
 }

@@ -103,7 +103,7 @@ impl Router {
         let asked = filters(head);
         let mut filters = asked.clone();
         let is_wanted = take_host_filters(&mut filters);
-        let ages = self.take_age_filters(&mut filters).await;
+        let ages = self.take_age_filters(&mut filters).await?;
         let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
         let limit = limit.filter(|limit: &usize| *limit > 0);
         let mut forwarded = head.clone();

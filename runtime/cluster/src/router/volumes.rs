@@ -89,21 +89,20 @@ impl Router {
         let ready = view.status.iter().filter(|(host, _)| view.is_ready(host));
         let names = ready.flat_map(|(_, status)| &status.inventory.volumes);
         let names: BTreeSet<&String> = names.filter(|name| name.starts_with(&prefix)).collect();
-        let mut found = None;
+        let mut found = Vec::new();
         for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
             if let Ok(Location::Hosts(holders)) = self.locate_volume(name).await
-                && let Some((host, volume)) = holders.into_iter().next()
-                && !volume.is_null()
-                // One without the label was made by hand, as for restoring a backup.
-                && volume["Labels"][COMPOSE_PROJECT].as_str().is_none_or(|owner| owner == project)
+                && let Some((host, volume)) =
+                    holders.into_iter().next().filter(|(_, volume)| !volume.is_null())
+                && let owner = volume["Labels"][COMPOSE_PROJECT].as_str()
+                && owner.is_none_or(|owner| owner == project)
             {
-                if host == self.identity.id {
-                    return None;
-                }
-                found = found.or(Some(host));
+                // One without the label was made by hand, as for restoring a backup, and counts last.
+                found.push((owner.is_none(), host != self.identity.id, host));
             }
         }
-        found
+        let (_, is_other, host) = found.into_iter().min()?;
+        is_other.then_some(host)
     }
 
     async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {

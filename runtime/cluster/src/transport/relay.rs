@@ -41,6 +41,8 @@ pub(crate) struct Upstreams {
     transport: Arc<PeerTransport>,
     /// `HOST:PORT` of hosts with a member.
     pub(crate) members: watch::Sender<Vec<String>>,
+    /// One that has sent its address, until the store shows it among the members.
+    pub(crate) announced: watch::Sender<Option<String>>,
     /// The one in use; empty before the first connection.
     current: watch::Sender<String>,
     /// Gateways begin with different members, which share the load.
@@ -126,6 +128,7 @@ impl Upstreams {
         Ok(Self {
             transport,
             members: watch::Sender::new(members),
+            announced: watch::Sender::default(),
             current: watch::Sender::default(),
             offset: random_id()?.bytes().map(usize::from).sum(),
             suspected: Notify::new(),
@@ -135,6 +138,8 @@ impl Upstreams {
     /// All members in the order in which they are tried: the current one first.
     fn candidates(&self) -> Vec<String> {
         let mut members = self.members.borrow().clone();
+        let announced = self.announced.borrow().clone();
+        members.extend(announced.filter(|member| !members.contains(member)));
         let current = members
             .iter()
             .position(|member| *member == *self.current.borrow());

@@ -68,6 +68,20 @@ impl Directories {
         })
     }
 
+    /// Durably gives what is out of sight of an id a name that is no id, so that a new container can have that id. Returns the name.
+    ///
+    /// # Errors
+    /// When the disk refuses.
+    pub(crate) fn free_id(&self, id: &str) -> io::Result<Option<String>> {
+        let name = format!("{id}-{}", super::random::new_id());
+        match fs::rename(self.hidden(id), self.hidden(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            renamed => renamed?,
+        }
+        fs::File::open(&self.root)?.sync_all()?;
+        Ok(Some(name))
+    }
+
     /// Erases what is out of sight of a container, however much that is. The sign stays if `keep_sign` is set.
     ///
     /// # Errors
@@ -178,5 +192,21 @@ mod tests {
         );
         directories.erase("one", false).expect("erased");
         assert!(there().is_empty());
+    }
+
+    #[test]
+    fn the_files_of_a_removed_container_do_not_concern_the_next_one_with_its_id() {
+        let place = tempfile::tempdir().expect("a directory");
+        let directories = Directories::new(place.path().to_owned());
+        assert_eq!(directories.free_id("one").expect("nothing to do"), None);
+        fs::create_dir_all(directories.of("one").join("upper")).expect("made");
+        directories.hide("one").expect("hidden");
+        let name = directories.free_id("one").expect("renamed").expect("a name");
+        assert_eq!(directories.out_of_sight(), [name.clone()].into());
+        assert_ne!(name, "one");
+        fs::create_dir_all(directories.of("one").join("upper")).expect("made");
+        directories.hide("one").expect("hidden again");
+        directories.erase(&name, false).expect("erased");
+        assert_eq!(directories.out_of_sight(), ["one".to_owned()].into());
     }
 }

@@ -11,6 +11,10 @@ use crate::group::{Group, Member};
 use crate::keys;
 use crate::state::Stored;
 
+/// Why a group stays on a drained host.
+const STOPPED: &str = "it does not run";
+const STARTED_LATER: &str = "it was started after the drain; repeat the command to move it";
+
 impl<'a> Round<'a, '_> {
     /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
     pub(super) fn hand_over(&mut self, group: &Group<'a>, order: Option<&'a Stored<Order>>) {
@@ -89,7 +93,17 @@ impl<'a> Round<'a, '_> {
             return Some(format!("a client waits for {name} (--rm)"));
         }
         if !group.members.iter().any(Member::is_handed_over) {
-            return Some("it does not run".to_owned());
+            return Some(STOPPED.to_owned());
+        }
+        // The operator was told that it stays, and a move would lose its files.
+        let plan = group
+            .first()
+            .container
+            .plan
+            .as_ref()
+            .filter(|plan| plan.index > since);
+        if plan.is_some_and(|plan| [STOPPED, STARTED_LATER].contains(&plan.stays.as_str())) {
+            return Some(STARTED_LATER.to_owned());
         }
         // Moving the next replica as well could take the whole service down.
         self.troubled.iter().find_map(|other| {

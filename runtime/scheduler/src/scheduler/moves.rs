@@ -132,9 +132,12 @@ impl<'a> Round<'a, '_> {
         let mut choice = self.choose_for(group, Vec::new());
         match choice.host {
             Some(host) => {
-                choice
-                    .reasons
-                    .insert(0, format!("moved from {name}, which was lost"));
+                let origin = if state.hosts.contains_key(home) {
+                    format!("moved from {name}, which was lost")
+                } else {
+                    "moved from a host that was removed".to_owned()
+                };
+                choice.reasons.insert(0, origin);
                 self.relocate(group, host, &choice.reasons, None);
             }
             None => self.wait(group, &format!("waits: {}", choice.rejection())),

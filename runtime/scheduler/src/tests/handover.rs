@@ -227,3 +227,18 @@ fn a_container_is_never_reported_free_beside_its_stopped_target() {
         assert!(cluster.next_steps("a").is_empty());
     }
 }
+
+#[test]
+fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("web", "a"));
+    cluster.observed("a", "web").run_state = RunState::Ended;
+    cluster.wait(0);
+    drain(&mut cluster);
+    cluster.observed("a", "web").run_state = RunState::Running;
+    cluster.wait(5_000);
+    assert_eq!(cluster.running("web"), ["a"]);
+    assert!(cluster.row("web").stays.contains("started after the drain"));
+    drain(&mut cluster);
+    assert_eq!(cluster.running("web"), ["b"]);
+}

@@ -19,6 +19,7 @@ impl EventLoop {
             return Err(Failure::Stopping);
         }
         let random = random_bytes();
+        let may_be_reused = spec.id.is_some();
         let id = spec.id.take().unwrap_or_else(|| id_from(&random));
         if let Some(entry) = self.containers.get(&id) {
             return Err(Failure::NameTaken {
@@ -62,6 +63,9 @@ impl EventLoop {
         for warning in &resolved.warnings {
             tracing::warn!(container = name, "{warning}");
         }
+        if may_be_reused {
+            self.free_id(&id)?;
+        }
         self.records.offer(&container)?;
         // After its record: a volume without a name that no record tells of would stay for ever.
         if let Err(failure) = self.make_volumes(&container.spec) {
@@ -72,16 +76,30 @@ impl EventLoop {
         }
         self.names.take(&name, &id);
         self.emit(&container, "create", []);
-        // A container that a cluster moves away and back keeps its id, and timers of its earlier life may be pending.
-        let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
-        entry.life.number_from(first);
-        entry.probes = first;
-        self.containers.insert(id.clone(), entry);
+        self.containers.insert(id.clone(), self.new_entry(container));
         self.send_log(&id);
         Ok(Created {
             id,
             warnings: resolved.warnings,
         })
+    }
+
+    /// A container that a cluster moves away and back keeps its id. The next engine would take the files of its earlier life for
+    /// an unfinished removal.
+    fn free_id(&self, id: &str) -> Result<(), Failure> {
+        let renamed = self.actions.shared.directories.free_id(id)?;
+        if let Some(name) = renamed {
+            self.actions.erase(&name, false);
+        }
+        Ok(())
+    }
+
+    /// Timers of an earlier life with the same id may be pending, so their numbers are not used again.
+    fn new_entry(&self, container: Container) -> Entry {
+        let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
+        entry.life.number_from(first);
+        entry.probes = first;
+        entry
     }
 
     /// Checks a wished name and takes off its slash.

@@ -1,0 +1,43 @@
+//! A member sends its address to lost hosts. A gateway learns addresses from the store, so it would never find members that have
+//! all got new ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::join::MEMBER;
+use crate::identity::Identity;
+use crate::state::ClusterStore;
+use crate::state::view::host_port;
+use crate::transport::http::post_json;
+use crate::transport::tls::{CONNECT_TIMEOUT, PeerTransport, Purpose, is_host};
+
+/// Pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, transport: Arc<PeerTransport>) {
+    loop {
+        sleep(INTERVAL).await;
+        let (own, view) = (identity.own(), store.snapshot());
+        if !own.is_member || !view.is_ready(&own.id) {
+            continue;
+        }
+        let mut requests = JoinSet::new();
+        for host in view.hosts.values().filter(|host| view.is_lost(&host.id)).cloned() {
+            let (transport, endpoint) = (Arc::clone(&transport), host_port(&own.address, own.port));
+            requests.spawn(async move {
+                let stream = transport
+                    .call(&host_port(&host.address, host.port), Purpose::Joining)
+                    .await;
+                if let Some(stream) = stream.ok().filter(|stream| is_host(stream, &host.id)) {
+                    // An older version refuses the request.
+                    drop(post_json::<()>(stream, MEMBER, &endpoint, CONNECT_TIMEOUT).await);
+                }
+            });
+        }
+        drop(view);
+        requests.join_all().await;
+    }
+}
