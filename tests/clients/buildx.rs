@@ -462,7 +462,18 @@ fn an_image_that_is_built_is_the_context_of_another_one() {
         run(berth.current_dir(&folder).arg("compose").args(words), LONG)
     };
     has(&berth(&up));
-    berth(&["down", "-t", "0"]).ok();
+    let images = || {
+        bench
+            .docker(&["images", "-q", "--filter", "reference=linked*"])
+            .ok()
+            .lines()
+            .count()
+    };
+    assert_eq!(images(), 2);
+    let down = || berth(&["down", "-t", "0", "--rmi", "local"]);
+    down().ok();
+    assert_eq!(images(), 0);
+    assert!(!down().stderr.contains("Removed"));
     bench.finish();
 }
 

@@ -206,9 +206,38 @@ fn keys_that_are_written_during_a_join_are_kept() {
 
 #[test]
 fn a_token_that_names_only_the_joining_host_is_refused() {
-    let hosts = cluster(1);
+    berth_harness::need_root();
+    let hosts = Hosts::start(&crate::berth(), 2);
     let line = hosts.berth(0, &["up"]).ok().to_owned();
+    // As keepalived needs it: any address can be bound, and is still not this host's.
+    crate::shell(&hosts, 1, "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind");
+    join(&hosts, 1, 0);
     hosts.berth(0, &["leave"]).ok();
     let refused = hosts.berth(0, &["join", line.trim_start_matches("berth join ")]);
     refused.refused("the token names only this host");
+}
+
+#[test]
+fn a_full_disk_refuses_a_join_and_a_leave_before_they_change_anything() {
+    berth_harness::need_root();
+    let hosts = Hosts::start_with_disks(&crate::berth(), 2);
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    hosts.leave_free(1, 0);
+    let refused = hosts.berth(1, &["join", line.trim_start_matches("berth join ")]);
+    refused.refused("nothing was changed");
+    assert_eq!(listed(&hosts, 0).len(), 1);
+    hosts.leave_free(1, 4_096);
+    join(&hosts, 1, 0);
+    let members = || hosts.berth(0, &["member", "list"]).ok().lines().count();
+    until("host1 to be a member", PATIENCE, || {
+        (listed(&hosts, 1)
+            .iter()
+            .all(|row| row["host"]["is_member"] == true))
+        .then_some(())
+    });
+    let before = members();
+    hosts.leave_free(1, 0);
+    hosts.berth(1, &["leave"]).refused("nothing was changed");
+    assert_eq!(members(), before);
+    hosts.leave_free(1, 4_096);
 }

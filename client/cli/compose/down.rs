@@ -8,7 +8,9 @@ use crate::args::DownArgs;
 use crate::exit::Outcome;
 
 pub(super) async fn down(scene: &Scene, args: &DownArgs) -> Outcome {
-    let found = scene.found().await?;
+    // Images are looked up only for a project that is given.
+    let project = scene.project.as_ref().filter(|_| args.rmi.is_some());
+    let found = super::found(&scene.client, &scene.name, project).await?;
     scene.check(&args.services, &found)?;
     let options = DownOptions {
         services: args.services.clone(),

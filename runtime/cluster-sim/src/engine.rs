@@ -180,6 +180,7 @@ impl World {
             ..ContainerStatus::default()
         };
         let instance = Instance {
+            uploads: Arc::default(),
             generation: placement.generation,
             request: Arc::clone(&request.value),
             observed: Some(observed),

@@ -135,7 +135,9 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         if version.replace(view.version) != Some(view.version) || is_new {
             agent.records.publish(&view);
             if agent.identity.as_agent().is_current(&view) {
-                agent.records.update_groups(&view);
+                for id in agent.records.update(&view) {
+                    agent.events.of_container(&id);
+                }
             }
             observer.follow(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();

@@ -16,7 +16,9 @@ use std::sync::Arc;
 
 use berth_wire::transaction::Transaction;
 
-use crate::documents::{ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState};
+use crate::documents::{
+    ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState, Upload,
+};
 use crate::keys;
 use crate::ledger::taken;
 use crate::state::{Container, ContainerState, State};
@@ -29,6 +31,8 @@ pub struct Instance {
     pub generation: u64,
     /// What the client asked for.
     pub request: Arc<Request>,
+    /// What Compose has copied into it.
+    pub uploads: Arc<Vec<Upload>>,
     /// How it is now; none when a client has removed it.
     pub observed: Option<ContainerStatus>,
     /// The index of the placement of a planned move that has not taken effect. Until it is started, the instance needs no
@@ -285,6 +289,9 @@ impl Agent<'_> {
             is_created: true,
             observed: Some(observed.clone()),
         };
+        if !instance.uploads.is_empty() {
+            writes.set(keys::container(id, "uploads"), &*instance.uploads);
+        }
         // The request comes last: without it the scheduler leaves the container alone.
         writes
             .set(keys::container(id, "report"), &report)

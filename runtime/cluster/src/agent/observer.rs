@@ -249,6 +249,7 @@ impl Observer {
             generation: record.generation,
             staged: record.staged,
             request: record.request,
+            uploads: record.uploads,
             observed,
         };
         self.local.instances.insert(id.to_owned(), instance);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_discovery::announce::Fences;
 use berth_scheduler::{
-    Container, Placement, Request, State, bound_on, dependencies_on, fence, is_superseded,
+    Container, Placement, Request, State, Upload, bound_on, dependencies_on, fence, is_superseded,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -32,6 +32,9 @@ pub(crate) struct Record {
     pub(crate) is_dependency: bool,
     /// It is written to the store again after a restored backup.
     pub(crate) request: Arc<Request>,
+    /// So are the files that Compose has copied in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) uploads: Arc<Vec<Upload>>,
     /// See [`berth_scheduler::Instance::staged`].
     #[serde(default)]
     pub(crate) staged: Option<u64>,
@@ -113,6 +116,11 @@ impl Records {
             generation: placement.map_or(0, |placement| placement.generation),
             is_bound: request.requirements.bound.is_some(),
             is_dependency: false,
+            uploads: container
+                .uploads
+                .as_ref()
+                .map(|uploads| Arc::clone(&uploads.value))
+                .unwrap_or_default(),
             staged: placement
                 .filter(|_| container.is_handing_over())
                 .map(|placement| placement.index),
@@ -157,26 +165,36 @@ impl Records {
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 
-    /// Records what their groups mean for the containers that the state has here. That changes seldom.
-    pub(super) fn update_groups(&self, state: &State) {
+    /// Brings the records of the containers that the state has here up to date, and returns those that have changed. That is seldom.
+    pub(super) fn update(&self, state: &State) -> Vec<String> {
         let (bound, dependencies) = (bound_on(state, &self.host), dependencies_on(state, &self.host));
+        let mut changed = Vec::new();
         for (id, record) in self.all().iter_mut() {
-            let is_here = state
-                .containers
-                .get(id)
-                .is_some_and(|one| one.is_settled() && one.host() == Some(&self.host));
-            let current = (bound.contains(id.as_str()), dependencies.contains(id.as_str()));
-            if is_here && (record.is_bound, record.is_dependency) != current {
-                (record.is_bound, record.is_dependency) = current;
-                let text = serde_json::to_string(record).unwrap_or_default();
-                if let Err(error) = self.folder.write(&file(id), &text) {
-                    tracing::warn!(
-                        reason = %error,
-                        "the record of a container is out of date"
-                    );
-                }
+            let container = state.containers.get(id);
+            let Some(container) = container.filter(|one| one.is_settled() && one.host() == Some(&self.host))
+            else {
+                continue;
+            };
+            let flags = (bound.contains(id.as_str()), dependencies.contains(id.as_str()));
+            // Uploads are only ever added.
+            let uploads = container
+                .uploads
+                .as_ref()
+                .filter(|uploads| uploads.len() > record.uploads.len());
+            if (record.is_bound, record.is_dependency) == flags && uploads.is_none() {
+                continue;
             }
+            (record.is_bound, record.is_dependency) = flags;
+            if let Some(uploads) = uploads {
+                record.uploads = Arc::clone(&uploads.value);
+            }
+            let text = serde_json::to_string(record).unwrap_or_default();
+            if let Err(error) = self.folder.write(&file(id), &text) {
+                tracing::warn!(reason = %error, "the record of a container is out of date");
+            }
+            changed.push(id.clone());
         }
+        changed
     }
 
     /// Whether this host's instance is not the one that a container's name means: it has moved away, has not arrived, or was removed.

@@ -1,6 +1,6 @@
 //! Where a host listens, and where the others reach it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use nix::ifaddrs::getifaddrs;
@@ -110,11 +110,11 @@ fn interfaces() -> Vec<(String, IpAddr)> {
     found.collect()
 }
 
-/// Whether an interface of this host has an address.
+/// Whether an interface of this host has an address. A bind does not tell: with `ip_nonlocal_bind` it succeeds for any.
 pub(super) fn is_own(address: &str) -> bool {
     address
         .parse::<IpAddr>()
-        .is_ok_and(|address| UdpSocket::bind((address, 0)).is_ok())
+        .is_ok_and(|address| address.is_loopback() || interfaces().iter().any(|(_, own)| *own == address))
 }
 
 /// The address on the way to another host. Without one that on the way to everywhere, or the first that leads to no container.

@@ -188,6 +188,7 @@ impl Cluster {
             return Err(already_joined());
         }
         self.half.check()?;
+        self.folder.check_space()?;
         let token = read_token(request)?;
         OwnKeys::select(&self.store, &self.settings.services, request).await?;
         let other = first_address(&token.addresses).await;
@@ -224,8 +225,8 @@ impl Cluster {
             host,
         };
         let admission = ask_in(&token, &applicant, &listener, other).await?;
-        self.folder.write(AUTHORITY, &admission.authority)?;
-        self.folder.write(IDENTITY, &(secret + &admission.certificate))?;
+        let written = self.folder.write(AUTHORITY, &admission.authority);
+        let written = written.and_then(|()| self.folder.write(IDENTITY, &(secret + &admission.certificate)));
         own = OwnHost {
             id: admission.host.id,
             name: admission.host.name,
@@ -236,13 +237,12 @@ impl Cluster {
             peers: admission.peers,
             ..own
         };
-        match self.enter(&own, listener, request).await {
-            Ok(copied) => copied.map_err(|error| {
-                ClusterError::unavailable(format!(
-                    "this host has joined the cluster, but not all its keys were written there ({error}). For the others: berth \
-                     leave, which brings its old store back, and join again"
-                ))
-            }),
+        let entered = match written {
+            Ok(()) => self.enter(&own, listener, request).await,
+            Err(error) => Err(error),
+        };
+        match entered {
+            Ok(copied) => copied.map_err(|error| incomplete_copy(&error)),
             Err(error) => Err(self.abort_join(&own, &token.addresses, error).await),
         }
     }
@@ -330,6 +330,13 @@ impl Cluster {
         }
         true
     }
+}
+
+fn incomplete_copy(error: &ClusterError) -> ClusterError {
+    ClusterError::unavailable(format!(
+        "this host has joined the cluster, but not all its keys were written there ({error}). For the others: berth leave, which \
+         brings its old store back, and join again"
+    ))
 }
 
 /// The token of a request, with the addresses to ask.

@@ -139,6 +139,7 @@ impl Cluster {
         let is_alone = |state: &Confirmed| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
+            self.folder.check_space()?;
             if let Err(error) = self.remove_member(joined, &own.name).await {
                 let stays = || ClusterError::unavailable(format!("the host stays in its cluster: {error}"));
                 state = read().await.ok().filter(is_alone).ok_or_else(stays)?;

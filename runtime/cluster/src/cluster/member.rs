@@ -268,6 +268,8 @@ impl Cluster {
 
     /// Stops the member of this host, which was removed from the store, and starts a relay.
     pub(super) async fn become_gateway(&self, joined: &Joined) -> Result<(), ClusterError> {
+        // The relay needs the members as they are now: one may have only just joined, or got another address.
+        self.follow_members(joined)?;
         joined.identity.change_own(|own| own.is_member = false)?;
         joined.identity.folder.remove_file(AUTHORITY_KEY)?;
         if let Some(running) = self.running().as_ref() {

@@ -84,7 +84,7 @@ async fn is_duplicate(joined: &Joined) -> bool {
 
 impl Cluster {
     /// Keeps the addresses of the members, also for the next start.
-    fn follow_members(&self, joined: &Joined) -> Result<(), ClusterError> {
+    pub(super) fn follow_members(&self, joined: &Joined) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
         let members = view.members(&joined.identity.id);
         if !view.is_known || members.is_empty() {

@@ -16,6 +16,8 @@ pub(crate) const AUTHORITY_KEY: &str = "ca-key.pem";
 /// The host's private key, its certificate and that of the authority. One file: two would have to be exchanged at the same time.
 pub(crate) const IDENTITY: &str = "host.pem";
 const HOST: &str = "host.json";
+/// More than the files of this folder need.
+const NEEDED_BYTES: usize = 256 << 10;
 
 /// The version of `host.json`.
 pub(crate) const FORMAT: u32 = 1;
@@ -157,6 +159,22 @@ impl Folder {
         let path = self.path(file);
         let written = self.replace(&path, text);
         written.map_err(|error| ClusterError::internal(&format!("writing {}", path.display()), &error))
+    }
+
+    /// Whether the disk has room for the files of a join or a leave. Both ask before they change anything in the cluster.
+    pub(crate) fn check_space(&self) -> Result<(), ClusterError> {
+        let path = self.0.with_extension("probe");
+        let written = File::create(&path).and_then(|mut file| {
+            file.write_all(&vec![b'x'; NEEDED_BYTES])?;
+            file.sync_all()
+        });
+        drop(fs::remove_file(&path));
+        written.map_err(|error| {
+            let directory = path.parent().unwrap_or(&path).display();
+            ClusterError::unavailable(format!(
+                "nothing was changed, because {directory} cannot be written: {error}"
+            ))
+        })
     }
 
     fn replace(&self, path: &Path, text: &str) -> io::Result<()> {

@@ -144,3 +144,22 @@ fn hosts_take_turns_to_follow_a_lost_scheduler() {
     assert!(cluster.write(&second.decide(&cluster.state, 500)[0]));
     assert_eq!(cluster.state.scheduler.unwrap().host, "b");
 }
+
+#[test]
+fn a_claim_after_a_restored_backup_has_the_uploads() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    let restore = cluster.backup();
+    cluster.run(&on("web", "a"));
+    let uploads = std::sync::Arc::new(vec![crate::Upload {
+        query: "path=/".to_owned(),
+        archive: "eA==".to_owned(),
+    }]);
+    let instance = cluster.locals.get_mut("a").unwrap().instances.get_mut("web");
+    instance.unwrap().uploads = std::sync::Arc::clone(&uploads);
+    restore(&mut cluster);
+    cluster.wait(0);
+    assert_eq!(
+        cluster.state.containers["web"].uploads.as_deref(),
+        Some(&*uploads)
+    );
+}

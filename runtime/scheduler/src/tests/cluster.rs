@@ -317,6 +317,7 @@ impl Cluster {
             ..ContainerStatus::default()
         };
         let instance = Instance {
+            uploads: Arc::default(),
             generation: placement.generation,
             request: Arc::clone(&request.value),
             observed: Some(observed),
