@@ -222,6 +222,14 @@ fn table(hosts: &[HostRow]) -> String {
     let lines = hosts.iter().map(|row| {
         let host = &row.host;
         let size = |bytes: u64| output::size(i64::try_from(bytes).unwrap_or(i64::MAX));
+        // A host that has just joined has not reported its figures yet.
+        let reported = |text: String| {
+            if row.memory_free == 0 {
+                "?".to_owned()
+            } else {
+                text
+            }
+        };
         vec![
             format!("{}{}", host.name, if row.is_own { " *" } else { "" }),
             host.address.clone(),
@@ -234,8 +242,8 @@ fn table(hosts: &[HostRow]) -> String {
             .to_owned(),
             format!("{}/{}", row.running, row.containers),
             host.cpus.to_string(),
-            format!("{:.2}", row.load),
-            format!("{} of {}", size(row.memory_free), size(host.memory)),
+            reported(format!("{:.2}", row.load)),
+            format!("{} of {}", reported(size(row.memory_free)), size(host.memory)),
             host.version.clone(),
             labels(row),
         ]

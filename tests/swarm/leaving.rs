@@ -241,3 +241,22 @@ fn a_full_disk_refuses_a_join_and_a_leave_before_they_change_anything() {
     assert_eq!(members(), before);
     hosts.leave_free(1, 4_096);
 }
+
+#[test]
+fn a_voter_with_a_full_disk_hands_its_vote_over_when_it_is_forced_to_leave() {
+    berth_harness::need_root();
+    let hosts = Hosts::start_with_disks(&crate::berth(), 2);
+    hosts.join_all();
+    crate::expect_voters(&hosts, 1);
+    put(&hosts, 0, "before", "1");
+    expect_key(&hosts, 1, "before", "1");
+    hosts.leave_free(0, 0);
+    let left = hosts.berth(0, &["leave", "--force"]);
+    // Its own store may find no room, and then the command says so.
+    assert!(
+        left.code == 0 || left.stderr.contains("does not work on its own yet"),
+        "{left:?}"
+    );
+    put(&hosts, 1, "after", "1");
+    hosts.leave_free(0, 4_096);
+}

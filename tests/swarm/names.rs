@@ -277,3 +277,25 @@ fn a_service_directory_goes_when_its_keys_have_expired_in_an_outage() {
     hosts.begin(1, "host1");
     until("no directory", PATIENCE, || (!has(&hosts, "web")).then_some(()));
 }
+
+#[test]
+fn a_volume_is_known_to_the_cluster_when_its_creation_is_confirmed() {
+    let mut hosts = cluster(2);
+    door(&hosts, 1).ok(&["volume", "create", "data"]);
+    hosts.process(1).kill();
+    let refused = door(&hosts, 0).run(&[
+        "run",
+        "--rm",
+        "-v",
+        "data:/data",
+        "-e",
+        "constraint:node==host0",
+        "app",
+        "true",
+    ]);
+    assert!(
+        refused.code != 0 && refused.stderr.contains("volume data"),
+        "{refused:?}"
+    );
+    assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
+}

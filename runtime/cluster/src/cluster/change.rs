@@ -78,7 +78,7 @@ impl Cluster {
         self.folder.write(IDENTITY, &(secret + &certificate))?;
         let begun = self.found(&own, listener).await;
         if begun.is_err() {
-            self.fall_back(StoreRole::Alone).await;
+            self.fall_back(StoreRole::Alone).await?;
         }
         begun.map(|()| own.id)
     }
@@ -120,22 +120,25 @@ impl Cluster {
         }
     }
 
-    /// This host belongs to no cluster, whatever was begun.
-    pub(super) async fn fall_back(&self, role: StoreRole) {
+    /// This host belongs to no cluster, whatever was begun. All steps are tried; the first failure is returned, and all are logged.
+    pub(super) async fn fall_back(&self, role: StoreRole) -> Result<(), ClusterError> {
         self.stop_relay().await;
         *self.running() = None;
         self.deadlines.send_modify(BTreeMap::clear);
-        for failed in [
+        let steps = [
             self.half.pause_registration(false).await,
             self.folder.remove(),
             self.half.change(role).await,
             self.half.advertise(None).await,
-        ]
-        .into_iter()
-        .filter_map(Result::err)
-        {
-            tracing::error!(error = %failed, "the host could not go back to how it was");
+        ];
+        for error in steps.iter().filter_map(|step| step.as_ref().err()) {
+            tracing::error!(%error, "the host could not go back to how it was");
         }
+        steps.into_iter().collect::<Result<(), _>>().map_err(|error| {
+            ClusterError::unavailable(format!(
+                "this host belongs to no cluster now, but does not work on its own yet: {error}. Remove the cause and restart berth"
+            ))
+        })
     }
 
     /// A token for `berth join`. With `is_new` the present one is revoked.
@@ -249,7 +252,10 @@ impl Cluster {
 
     async fn abort_join(&self, own: &OwnHost, members: &[String], error: ClusterError) -> ClusterError {
         let is_withdrawn = self.withdraw(own, members).await;
-        self.fall_back(StoreRole::Alone).await;
+        let error = match self.fall_back(StoreRole::Alone).await {
+            Ok(()) => error,
+            Err(also) => ClusterError::unavailable(format!("{error}; {also}")),
+        };
         if is_withdrawn {
             return error;
         }

@@ -68,6 +68,7 @@ impl Cluster {
     pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
         let _changing = self.changing.lock().await;
         let joined = self.joined().ok_or_else(not_joined)?;
+        let mut warning = None;
         let was_last = match self.deregister(&joined, force).await {
             Ok(was_last) => was_last,
             Err(error) if force => {
@@ -75,6 +76,10 @@ impl Cluster {
                     reason = %error,
                     "the host leaves without notifying the others"
                 );
+                warning = Some(format!(
+                    "if the other hosts still list this one, run there: berth hosts rm {}",
+                    joined.identity.name()
+                ));
                 false
             }
             Err(error) => return Err(error),
@@ -84,10 +89,11 @@ impl Cluster {
             joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
         // The last host keeps the cluster's keys.
         if holds_member && !was_last {
-            self.fall_back(StoreRole::Restored).await;
+            self.fall_back(StoreRole::Restored).await?;
         } else {
-            self.fall_back(StoreRole::Alone).await;
+            let alone = self.fall_back(StoreRole::Alone).await;
             self.half.retire_saved_store()?;
+            alone?;
         }
         let containers = if joined.identity.is_duplicate() {
             "the placed containers of its original were removed here, and their volumes kept"
@@ -103,6 +109,7 @@ impl Cluster {
         });
         Ok(
             std::iter::once(format!("this host is on its own again; {containers}"))
+                .chain(warning)
                 .chain(kept)
                 .collect(),
         )
@@ -139,7 +146,10 @@ impl Cluster {
         let is_alone = |state: &Confirmed| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            self.folder.check_space()?;
+            // A forced leave goes on after an error, and must not do so with its vote.
+            if !force {
+                self.folder.check_space()?;
+            }
             if let Err(error) = self.remove_member(joined, &own.name).await {
                 let stays = || ClusterError::unavailable(format!("the host stays in its cluster: {error}"));
                 state = read().await.ok().filter(is_alone).ok_or_else(stays)?;

@@ -28,7 +28,7 @@ const MEMORY_STEPS: u64 = 50;
 /// The longest document: the store takes 1.5 MB, some of which the form needs.
 const MAX_STATUS_BYTES: usize = 1 << 20;
 /// How many images, volumes and networks a host reports; the others count only while it responds.
-const MAX_LISTED: usize = 1_000;
+pub(crate) const MAX_LISTED: usize = 1_000;
 
 /// Tells what runs here and what the host has, whenever that changes.
 pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {

@@ -58,6 +58,16 @@ impl Router {
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
         let (id, host, more) = self.place(&request).await?;
         warnings.extend(more);
+        for pin in &request.pins {
+            if let berth_scheduler::Tie::Volume(name) = &pin.tie
+                && !self.until_volume_reported(&host, name).await
+            {
+                warnings.push(format!(
+                    "the cluster's store has not yet recorded where the volume {name} is"
+                ));
+                break;
+            }
+        }
         if host != self.identity.id {
             self.remove_placeholders(&request).await;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use berth_scheduler::{Request, Tie};
 use berth_sdk::GetOptions;
+use http::Method;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -15,8 +16,11 @@ use tokio::time::{sleep, timeout};
 use super::head::Head;
 use super::pins::{Holders, add};
 use super::{Route, Router};
-use crate::agent::documents::{COMPOSE_PROJECT, pick};
+use crate::agent::documents::{COMPOSE_PROJECT, is_anonymous, pick};
 use crate::error::ClusterError;
+use crate::membership::host_status::MAX_LISTED;
+use crate::state::view::View;
+use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
 
 /// Names that `volume create` is remembered for; beyond that all are forgotten.
@@ -173,7 +177,33 @@ impl Router {
             }
             requested.insert(name.to_owned());
         }
-        Ok(Route::Forward(host, head.target.clone()))
+        let name = request["Name"].as_str().unwrap_or_default();
+        if name.is_empty() || self.engines.on(&host).volume(name).await?.is_some() {
+            return Ok(Route::Forward(host, head.target.clone()));
+        }
+        let response = self
+            .engines
+            .send(&host, (Method::POST, &head.target), &request, LOCAL_TIMEOUT)
+            .await?;
+        if response.status.is_success() && !self.until_volume_reported(&host, name).await {
+            return Err(ClusterError::unavailable(format!(
+                "the volume {name} was created, but the cluster's store has not recorded that, so other hosts may not know it"
+            )));
+        }
+        Ok(Route::Respond(
+            response.status,
+            response.document().unwrap_or_default(),
+        ))
+    }
+
+    /// Waits until the store has a host's volume: were the host lost before, another one would make an empty twin. False after a
+    /// timeout.
+    pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
+        let is_reported = |view: &View| {
+            let volumes = &view.status.get(host)?.inventory.volumes;
+            (volumes.contains(name) || volumes.len() >= MAX_LISTED).then_some(())
+        };
+        is_anonymous(name) || self.store.until(QUORUM_TIMEOUT, is_reported).await.is_some()
     }
 
     /// Fails on a host that is cut off, which cannot know whether another host has a volume.
