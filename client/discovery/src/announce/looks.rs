@@ -44,9 +44,10 @@ impl Announcer {
     /// Learns what is below a directory, and returns the index of the store; 0 when it may not be read.
     pub(super) async fn look(&mut self, directory: &str) -> Result<u64, StoreUnavailable> {
         self.made.unsettle();
+        // A member that lags may lack a key of this engine, which would then be forgotten and never removed.
         let options = GetOptions {
             recursive: true,
-            ..GetOptions::default()
+            quorum: true,
         };
         let mut found = BTreeMap::new();
         let index = match self.store.get(directory, options).await {
