@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use berth_harness::{Cluster, Response, request_within, until};
@@ -10,6 +10,11 @@ use serde_json::Value;
 
 /// How long a client waits for an answer before it goes on with the next member.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A load goes on until more writes than this are acknowledged, however busy the machine is.
+const MIN_WRITES: usize = 50;
+/// Longest wait for those writes after the faults.
+const WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 
@@ -43,7 +48,12 @@ pub(crate) fn put(address: SocketAddr, target: &str, value: &str) -> Option<u64>
 }
 
 /// Writes new keys, and a counter, until told to stop.
-fn write_on(clients: &[SocketAddr], writer: usize, stop: &AtomicBool) -> Vec<Acknowledged> {
+fn write_on(
+    clients: &[SocketAddr],
+    writer: usize,
+    stop: &AtomicBool,
+    count: &AtomicUsize,
+) -> Vec<Acknowledged> {
     let mut acknowledged = Vec::new();
     let mut member = writer;
     let mut number = 0_u64;
@@ -51,11 +61,14 @@ fn write_on(clients: &[SocketAddr], writer: usize, stop: &AtomicBool) -> Vec<Ack
         number += 1;
         for key in [format!("/w/{writer}/{number}"), format!("/c/{writer}")] {
             match put(clients[member % clients.len()], &key, &number.to_string()) {
-                Some(index) => acknowledged.push(Acknowledged {
-                    key,
-                    index,
-                    at: Instant::now(),
-                }),
+                Some(index) => {
+                    acknowledged.push(Acknowledged {
+                        key,
+                        index,
+                        at: Instant::now(),
+                    });
+                    count.fetch_add(1, Ordering::Relaxed);
+                }
                 None => member += 1,
             }
         }
@@ -90,15 +103,20 @@ fn read_on(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
 
 /// Keeps four writers and a reader busy while `faults` runs.
 pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Report {
-    let stop = AtomicBool::new(false);
+    let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
-        let stop = &stop;
+        let (stop, count) = (&stop, &count);
         let writers: Vec<_> = (0..4)
-            .map(|writer| scope.spawn(move || write_on(clients, writer, stop)))
+            .map(|writer| scope.spawn(move || write_on(clients, writer, stop, count)))
             .collect();
         let reader = scope.spawn(move || read_on(clients, stop));
         // The others end also when the faults panic.
-        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(faults));
+        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            faults();
+            until("enough acknowledged writes", WRITES_TIMEOUT, || {
+                (count.load(Ordering::Relaxed) > MIN_WRITES).then_some(())
+            });
+        }));
         stop.store(true, Ordering::Relaxed);
         let mut acknowledged: Vec<Acknowledged> = Vec::new();
         for writer in writers {
@@ -115,7 +133,7 @@ impl Report {
     /// Every acknowledged key is there at every member, as of the index that was told, and no index was given twice.
     pub(crate) fn check(&self, cluster: &Cluster) {
         assert!(
-            self.acknowledged.len() > 50,
+            self.acknowledged.len() > MIN_WRITES,
             "hardly anything was written: {}",
             self.acknowledged.len()
         );
