@@ -11,7 +11,7 @@ use serde_json::Value;
 /// How long a client waits for an answer before it goes on with the next member.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A load goes on until more writes than this are acknowledged, however busy the machine is.
+/// A load continues until more writes than this are acknowledged, however busy the machine is.
 const MIN_WRITES: usize = 50;
 /// Longest wait for those writes after the faults.
 const WRITES_TIMEOUT: Duration = Duration::from_secs(30);

@@ -98,7 +98,7 @@ async fn follow_drain(
                 .filter(|row| open.contains_key(&row.id) && row.host != name);
             for row in begun {
                 note(&format!(
-                    "{} had begun to move, and goes on to {}{}",
+                    "{} had begun to move, and continues to {}{}",
                     row.name,
                     row.host,
                     left_data(row)

@@ -51,7 +51,7 @@ pub(crate) fn is_running(container: &ContainerSummary) -> bool {
     ["running", "restarting", "paused"].contains(&container.state.as_str())
 }
 
-/// Whether a container is on a host of a cluster that does not answer. It may be in any state.
+/// Whether a container is on a host of a cluster that does not respond. It may be in any state.
 #[must_use]
 pub fn is_unknown(container: &ContainerSummary) -> bool {
     container.state == "unknown"

@@ -146,7 +146,7 @@ impl Cluster {
         let is_alone = |state: &Confirmed| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            // A forced leave goes on after an error, and must not do so with its vote.
+            // A forced leave continues after an error, so one here would skip handing over the vote.
             if !force {
                 self.folder.check_space()?;
             }

@@ -95,7 +95,7 @@ impl<'a> Round<'a, '_> {
         if !group.members.iter().any(Member::is_handed_over) {
             return Some(STOPPED.to_owned());
         }
-        // The operator was told that it stays, and a move would lose its files.
+        // `drain` has reported that it stays, and a move would lose its files.
         let plan = group
             .first()
             .container
