@@ -86,3 +86,23 @@ fn a_container_that_moves_back_outlives_the_timeout_of_its_earlier_stop() {
     });
     assert_eq!(running_on(&hosts, 1), ["web"]);
 }
+
+#[test]
+fn a_change_of_labels_does_not_repeat_a_drain() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    hosts.join_all();
+    let docker = door(&hosts, 0);
+    sleeper(&docker, "web", "-e constraint:node==~host1").ok();
+    docker.ok(&["kill", "web"]);
+    hosts.berth(0, &["drain", "host1"]);
+    docker.ok(&["start", "web"]);
+    docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
+    docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
+    hosts.berth(0, &["hosts", "label", "host1", "row=2"]).ok();
+    // `why` shows only a reason that the scheduler has written after the last change.
+    expect_why(&hosts, 0, "web", "it was started after the drain");
+    assert_eq!(running_on(&hosts, 1), ["web"]);
+    hosts.berth(0, &["drain", "host1"]).ok();
+    assert_eq!(running_on(&hosts, 0), ["web"]);
+}

@@ -240,7 +240,7 @@ impl World {
 
     fn set_availability(&mut self, asked: usize, state: &State) {
         let mut settings = state.settings.iter();
-        let closed = settings.find(|(_, settings)| settings.availability != Availability::Active);
+        let closed = settings.find(|(_, settings)| settings.host.availability != Availability::Active);
         let (host, availability) = match closed {
             Some((host, _)) if self.percent(50) => (host.clone(), Availability::Active),
             Some(_) | None => (

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::Reserved;
+use berth_wire::cluster::{HostSettings, Reserved};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -14,6 +14,17 @@ pub const AWAY: &str = "away";
 /// The fact of a host whose agent and scheduler know [`Handover`]. Until all hosts have it, a planned move removes the old
 /// instance first.
 pub const HANDOVER_FACT: &str = "handover";
+
+/// The labels and the availability that operators have given a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// What clients see.
+    #[serde(flatten)]
+    pub host: HostSettings,
+    /// The index of the write that last set the availability, if only labels have changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub availability_index: Option<u64>,
+}
 
 /// What a client has asked for.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -67,7 +67,7 @@ impl<'a> Account<'a> {
         let ports = own.into_iter().flat_map(|own| &own.ports);
         Self {
             host,
-            settings: state.settings.get(&host.id).map(|settings| &**settings),
+            settings: state.settings.get(&host.id).map(|settings| &settings.value.host),
             status,
             is_ready: state.is_ready(&host.id),
             memory: own.map_or(0, |own| own.memory),

@@ -33,7 +33,8 @@ mod tests;
 
 pub use documents::{
     AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Image, Order, Pin,
-    Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Tie, Upload,
+    Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, Tie,
+    Upload,
 };
 pub use explain::{explain, explain_rejection};
 pub use group::{bound_on, dependencies_on};

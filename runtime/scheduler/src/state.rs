@@ -6,13 +6,13 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, HostSettings, HostStatus, Strategy};
+use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, HostStatus, Strategy};
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
     AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Order, Placement,
-    Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Upload,
+    Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, Upload,
 };
 
 /// A document with the index of the write that made it.
@@ -240,7 +240,7 @@ pub struct State {
     /// The key of the lease on which the services of a host hang.
     pub registrations: OrdMap<String, Stored<String>>,
     /// What operators have said about hosts.
-    pub settings: OrdMap<String, Stored<HostSettings>>,
+    pub settings: OrdMap<String, Stored<Settings>>,
     /// Which of several hosts that fit gets a container.
     pub strategy: Strategy,
     /// The process that schedules.
@@ -361,8 +361,15 @@ impl State {
     pub fn availability(&self, host: &str) -> Availability {
         self.settings
             .get(host)
-            .map(|settings| settings.availability)
+            .map(|settings| settings.host.availability)
             .unwrap_or_default()
+    }
+
+    /// The index of the last command that set a host's availability. Repeating `drain` is one, and changing a label is not.
+    #[must_use]
+    pub fn availability_index(&self, host: &str) -> Option<u64> {
+        let settings = self.settings.get(host)?;
+        Some(settings.availability_index.unwrap_or(settings.index))
     }
 
     /// What people call a host.

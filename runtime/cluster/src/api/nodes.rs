@@ -57,6 +57,7 @@ pub(super) async fn change_host(
                 None => settings.labels.remove(name),
             };
         }
+        change.availability.is_some()
     };
     respond(&joined.store.change_settings(&row.host.id, apply).await?)
 }
@@ -77,12 +78,11 @@ pub(super) async fn update(InCluster(joined): InCluster, Path(host): Path<String
         availability,
         labels: labels.unwrap_or_default(),
     };
-    respond(
-        &joined
-            .store
-            .change_settings(&row.host.id, |settings| settings.clone_from(&wanted))
-            .await?,
-    )
+    let apply = |settings: &mut HostSettings| {
+        // Every request has both. One that changes nothing must not move containers, so only `berth drain` repeats a drain.
+        std::mem::replace(settings, wanted.clone()).availability != wanted.availability
+    };
+    respond(&joined.store.change_settings(&row.host.id, apply).await?)
 }
 
 /// A host as `docker node` shows it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use berth_scheduler::{explain, explain_rejection, keys, order, rebalance};
+use berth_scheduler::{Settings, explain, explain_rejection, keys, order, rebalance};
 use berth_sdk::SetOptions;
 use berth_wire::cluster::{HostRow, HostSettings, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
@@ -48,17 +48,23 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
 }
 
 impl ClusterStore {
-    /// Changes the labels or the availability of a host.
+    /// Changes the labels or the availability of a host. `change` returns whether the client has asked for the availability.
     pub(super) async fn change_settings(
         &self,
         host: &str,
-        change: impl Fn(&mut HostSettings),
+        change: impl Fn(&mut HostSettings) -> bool,
     ) -> Result<(), ClusterError> {
         for _ in 0..TRIES {
-            let known = self.view.borrow().settings.get(host).cloned();
-            let mut settings = known.as_deref().cloned().unwrap_or_default();
-            change(&mut settings);
-            settings.labels.keys().try_for_each(|name| check_label(name))?;
+            let view = self.snapshot();
+            let known = view.settings.get(host);
+            let mut settings: Settings = known.map(|known| (**known).clone()).unwrap_or_default();
+            let sets_availability = change(&mut settings.host);
+            settings.availability_index = view.availability_index(host).filter(|_| !sets_availability);
+            settings
+                .host
+                .labels
+                .keys()
+                .try_for_each(|name| check_label(name))?;
             let value = serde_json::to_string(&settings).unwrap_or_default();
             if value.len() > MAX_LABEL_BYTES {
                 return Err(ClusterError::bad_request(format!(

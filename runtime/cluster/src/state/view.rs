@@ -91,7 +91,7 @@ impl View {
             self.settings
                 .get(&host.id)
                 .into_iter()
-                .flat_map(|settings| settings.labels.clone()),
+                .flat_map(|settings| settings.host.labels.clone()),
         );
         labels
     }
@@ -125,7 +125,7 @@ impl View {
             settings: self
                 .settings
                 .get(&host.id)
-                .map(|settings| (**settings).clone())
+                .map(|settings| settings.host.clone())
                 .unwrap_or_default(),
         }
     }

@@ -22,7 +22,7 @@ impl<'a> Round<'a, '_> {
         // What went wrong before the operator's command does not count: repeating the command tries again.
         let since = order
             .map(|order| order.index)
-            .or(state.settings.get(home).map(|settings| settings.index))
+            .or(state.availability_index(home))
             .unwrap_or(0);
         if let Some(stays) = self.reason_to_stay(group, since) {
             self.drop_orders(group);
