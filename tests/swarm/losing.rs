@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_harness::{Hosts, need_root, run, until};
 use nix::sys::signal::Signal;
 
-use crate::{PATIENCE, berth, expect_key, expect_voters, listed, put, took};
+use crate::{PATIENCE, berth, expect_key, expect_voters, expect_why, listed, put, took};
 
 /// moby/moby#24407 and classicswarm#1336: one host that does not answer must not stop everything.
 #[test]
@@ -60,6 +60,8 @@ fn a_silent_host_is_named_and_a_lost_one_comes_back() {
             .then_some(())
     });
     assert!(all(&hosts, 2).contains("web0 Unknown (host0 silent for "));
+    expect_why(&hosts, 1, "web0", "silent: host0");
+    expect_why(&hosts, 1, "web2", "it has no ports");
     hosts.begin(0, "host0");
     expect_key(&hosts, 0, "after", "loss");
     until("its containers", PATIENCE, || {

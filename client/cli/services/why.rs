@@ -88,8 +88,13 @@ async fn gather(
         changes.extend(lists.flatten());
     }
     changes.sort_by(|one, other| other.time.cmp(&one.time));
+    let (container, silent_hosts) = tokio::join!(
+        engine::ask(global, &args.service, placed.is_some()),
+        engine::silent_hosts(global)
+    );
     Ok(Evidence {
-        container: engine::ask(global, &args.service, placed.is_some()).await,
+        container,
+        silent_hosts,
         now: berth_engine::clock::render(berth_engine::clock::now()),
         name: args.service.clone(),
         prefix,

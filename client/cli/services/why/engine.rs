@@ -23,17 +23,34 @@ pub(super) struct ContainerFact {
     pub(super) reason: Option<String>,
 }
 
-/// None when no engine answers, or it has no such container. One that the cluster has placed may be on any host.
+/// None when no engine responds, or no host has such a container. This host's own comes first, unless the cluster has placed one.
 pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Option<ContainerFact> {
     if name.is_empty() || name.contains('/') {
         return None;
     }
-    let mut client = containers::client(global).ok()?;
-    if is_placed && let Endpoint::Unix(socket) = client.endpoint() {
-        client = EngineClient::unix(&socket.with_file_name(berth_wire::cluster::SOCKET));
+    let own = containers::client(global).ok()?;
+    let cluster = if let Endpoint::Unix(socket) = own.endpoint() {
+        Some(EngineClient::unix(
+            &socket.with_file_name(berth_wire::cluster::SOCKET),
+        ))
+    } else {
+        None
+    };
+    let own = (!is_placed || cluster.is_none()).then_some(own);
+    for client in own.into_iter().chain(cluster) {
+        if let Ok(Ok(container)) = timeout(PATIENCE, client.inspect(name)).await {
+            return Some(fact(&container));
+        }
     }
-    let answer = timeout(PATIENCE, client.inspect(name)).await.ok()?;
-    Some(fact(&answer.ok()?))
+    None
+}
+
+/// The names of the cluster's hosts that do not respond.
+pub(super) async fn silent_hosts(global: &Global) -> Vec<String> {
+    let hosts = async { containers::client(global).ok()?.hosts().await.ok() };
+    let hosts = timeout(PATIENCE, hosts).await.ok().flatten().unwrap_or_default();
+    let silent = hosts.into_iter().filter(|row| row.silent.is_some());
+    silent.map(|row| row.host.name).collect()
 }
 
 fn fact(container: &ContainerInspect) -> ContainerFact {

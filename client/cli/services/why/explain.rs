@@ -32,6 +32,8 @@ pub(super) struct Evidence {
     pub(super) changes: Vec<Change>,
     /// The container of that name, if an engine has one.
     pub(super) container: Option<ContainerFact>,
+    /// The names of the cluster's hosts that do not respond.
+    pub(super) silent_hosts: Vec<String>,
     /// RFC 3339.
     pub(super) now: String,
 }
@@ -84,7 +86,13 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
     if instances.is_empty() {
         let reason = match why_no_segment(&evidence.name) {
             Some(reason) => format!("no service can have this name: {reason}"),
-            None => "no service and no container with a port has this name".to_owned(),
+            None if evidence.silent_hosts.is_empty() => {
+                "no service and no container with a port has this name".to_owned()
+            }
+            None => format!(
+                "no host that responds has a service or a container of this name; silent: {}",
+                evidence.silent_hosts.join(", ")
+            ),
         };
         instances.push(Verdict {
             reason,
