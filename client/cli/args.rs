@@ -23,6 +23,7 @@ mod registry;
 mod run;
 mod servers;
 mod sessions;
+pub(crate) mod single;
 mod stats;
 mod template;
 mod tls;

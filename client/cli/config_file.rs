@@ -37,11 +37,15 @@ impl From<clap::Error> for ConfigError {
 
 /// Reads the words, the environment and the file that they name.
 pub(crate) fn parse(words: &[OsString]) -> Result<Cli, ConfigError> {
-    let cli = with_sources(Cli::command().try_get_matches_from(words)?)?;
+    parse_with(|| args::single::parser_for(words), words).or_else(|_| parse_with(Cli::command, words))
+}
+
+fn parse_with(parser: impl Fn() -> Command, words: &[OsString]) -> Result<Cli, ConfigError> {
+    let cli = with_sources(parser().try_get_matches_from(words)?)?;
     let Some((server, file)) = named(&cli) else {
         return Ok(cli);
     };
-    let mut command = Cli::command();
+    let mut command = parser();
     let mut found = Vec::new();
     if server == "store" {
         let variable = |name: &str| std::env::var(name).ok();
