@@ -37,8 +37,11 @@ const CLIENTS: [Client; 3] = [Client::DockerCompose, Client::Compose, Client::Be
 
 /// The files of a small Debian 13.
 pub(crate) fn debian_base() -> PathBuf {
-    installed("debian-13-base", |folder| {
-        let mut script = Command::new(source("debian13.sh"));
+    installed("debian-13-python", |folder| {
+        // Without its byte code, each start of Python compiles all that it imports.
+        let steps = r#""$0" "$@" && chroot "$1" python3 -E -c "import flask.cli, redis""#;
+        let mut script = Command::new("sh");
+        script.args(["-c", steps]).arg(source("debian13.sh"));
         script.arg(folder).arg("--whole").args(BASE);
         script
     })

@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 fn counting(bench: &Bench, name: &str, flags: &[&str]) {
     let script = "n=0; while :; do n=$((n+1)); echo $n > /tmp/n; done";
     let line = [
-        &["run", "-d", "--name", name],
+        &["run", "-d", "--cpus", "0.1", "--name", name],
         flags,
         &["app", "sh", "-c", script],
     ]

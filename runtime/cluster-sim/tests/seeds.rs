@@ -98,11 +98,23 @@ fn large_clusters_keep_the_invariants() {
     assert!(counts["fail-overs"] > 0);
 }
 
+/// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
+const KNOWN_SEEDS: [(Plant, u64); 6] = [
+    (Plant::OwnLease, 75),
+    (Plant::Leases, 317),
+    (Plant::Registrations, 55),
+    (Plant::Report, 61),
+    (Plant::Eviction, 188),
+    (Plant::Settings, 330),
+];
+
 #[test]
 fn each_planted_fault_is_found() {
     let mut missed = Vec::new();
     for plant in Plant::ALL {
-        let found = (0..MAX_SEEDS_PER_FAULT).find_map(|seed| {
+        let known = KNOWN_SEEDS.iter().filter(|(fault, _)| *fault == plant);
+        let mut seeds = known.map(|(_, seed)| *seed).chain(0..MAX_SEEDS_PER_FAULT);
+        let found = seeds.find_map(|seed| {
             let sound = Options {
                 seed,
                 ..Options::default()

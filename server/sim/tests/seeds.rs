@@ -15,6 +15,17 @@ const FULL: u64 = 3;
 /// A planted bug is found within so many seeds.
 const PLANT_SEEDS: u64 = 2_000;
 
+/// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
+const KNOWN_SEEDS: [(PlantedBug, u64); 7] = [
+    (PlantedBug::SnapshotReportLost, 79),
+    (PlantedBug::MarkBeforeSnapshot, 79),
+    (PlantedBug::TruncationNotWritten, 7),
+    (PlantedBug::TornTailAccepted, 23),
+    (PlantedBug::RefusalTakenForVote, 42),
+    (PlantedBug::VoteGivenTwice, 12),
+    (PlantedBug::SnapshotAltered, 12),
+];
+
 /// Seeds that once broke an invariant, with the number of members. An election in the middle of installing a snapshot; a log
 /// that was cut where an overruled entry came first, which recovery refused; the newest snapshot damaged after the log had
 /// been cut.
@@ -285,18 +296,22 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
     assert!(whole.trace.starts_with(&half.trace));
 }
 
-/// The first seed that finds a planted bug.
+/// A seed that finds a planted bug.
 fn found(plant: PlantedBug) -> Option<(Options, Outcome)> {
-    (0..PLANT_SEEDS).find_map(|seed| {
-        let options = Options {
-            plant: Some(plant),
-            v3: plant.needs_v3(),
-            ..options(seed, 3, plant.needs_churn())
-        };
-        let outcome = run(&options);
-        let broken = outcome.failure.as_ref()?.invariant;
-        plant.is_found_by(broken).then_some((options, outcome))
-    })
+    let known = KNOWN_SEEDS.iter().filter(|(bug, _)| *bug == plant);
+    known
+        .map(|(_, seed)| *seed)
+        .chain(0..PLANT_SEEDS)
+        .find_map(|seed| {
+            let options = Options {
+                plant: Some(plant),
+                v3: plant.needs_v3(),
+                ..options(seed, 3, plant.needs_churn())
+            };
+            let outcome = run(&options);
+            let broken = outcome.failure.as_ref()?.invariant;
+            plant.is_found_by(broken).then_some((options, outcome))
+        })
 }
 
 #[test]

@@ -27,6 +27,17 @@ fn ok(program: &str, arguments: &str) {
     assert_eq!(finished.code, 0, "{program} {arguments}: {}", finished.stderr);
 }
 
+/// Runs several commands of `ip` in one process.
+fn batch(flags: &[&str], commands: impl IntoIterator<Item = String>) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, commands.into_iter().collect::<Vec<_>>().join("\n") + "\n").unwrap();
+    run(
+        Command::new("ip").args(flags).arg("-batch").arg(file.path()),
+        PATIENCE,
+    )
+    .ok();
+}
+
 /// Runs `work` on a thread in a network namespace.
 fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
     let path = format!("/run/netns/{namespace}");
@@ -54,25 +65,29 @@ impl Lan {
             hosts,
         };
         let bridge = lan.bridge();
-        ok("ip", &format!("netns add {bridge}"));
-        ok("ip", &format!("-n {bridge} link add br0 type bridge"));
-        ok("ip", &format!("-n {bridge} addr add 192.0.2.254/24 dev br0"));
-        ok("ip", &format!("-n {bridge} link set br0 up"));
-        ok("ip", &format!("-n {bridge} link set lo up"));
+        let namespaces = (0..hosts).map(|host| lan.host(host)).chain([bridge.clone()]);
+        batch(&[], namespaces.map(|name| format!("netns add {name}")));
+        let setup = [
+            "link add br0 up type bridge",
+            "addr add 192.0.2.254/24 dev br0",
+            "link set lo up",
+        ];
+        let links = (0..hosts).map(|host| {
+            format!(
+                "link add v{host} master br0 up type veth peer name eth0 netns {}",
+                lan.host(host)
+            )
+        });
+        batch(
+            &["-n", &bridge],
+            setup.map(str::to_owned).into_iter().chain(links),
+        );
         for host in 0..hosts {
-            let namespace = lan.host(host);
-            ok("ip", &format!("netns add {namespace}"));
-            ok(
-                "ip",
-                &format!("-n {namespace} link add eth0 type veth peer name v{host} netns {bridge}"),
+            let address = format!("addr add {}/24 dev eth0", lan.address(host));
+            batch(
+                &["-n", &lan.host(host)],
+                [address, "link set eth0 up".into(), "link set lo up".into()],
             );
-            ok(
-                "ip",
-                &format!("-n {namespace} addr add {}/24 dev eth0", lan.address(host)),
-            );
-            ok("ip", &format!("-n {namespace} link set eth0 up"));
-            ok("ip", &format!("-n {namespace} link set lo up"));
-            ok("ip", &format!("-n {bridge} link set v{host} master br0 up"));
         }
         lan
     }

@@ -244,7 +244,9 @@ async fn remove_all(handle: Handle, ids: Vec<String>) {
 fn open_images(config: &EngineConfig, starts: &Arc<Starts>) -> Result<ImageStore, ImageError> {
     let pauses: Arc<dyn Pauses> = Arc::<Starts>::clone(starts);
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_pauses(pauses);
-    images.with_builtin(&config.executable, BUILTIN)
+    // A hidden setting for tests that never run this image: a small program saves copying and hashing the binary.
+    let stand_in = std::env::var_os("BERTH_TEST_BUILTIN_PROGRAM").map(std::path::PathBuf::from);
+    images.with_builtin(stand_in.as_ref().unwrap_or(&config.executable), BUILTIN)
 }
 
 fn load_profile() {

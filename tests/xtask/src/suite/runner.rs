@@ -27,6 +27,8 @@ const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each store that starts fills two log segments with zeros, 16 MiB each by default.
 const SEGMENT_BYTES: u64 = 1 << 20;
+/// Each engine that lists its images copies and hashes the binary for the built-in image, or else this.
+const SMALL_PROGRAM: &str = "/bin/busybox";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the tests of one run share.
@@ -116,6 +118,9 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
     let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = test.command();
     command.env("BERTH_TEST_CACHE", &shared.cache);
+    if !schedule::runs_builtin_image(test) && !crate::is_full_run() {
+        command.env("BERTH_TEST_BUILTIN_PROGRAM", SMALL_PROGRAM);
+    }
     if !schedule::keeps_defaults(test) {
         command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
         if !crate::is_full_run() {

@@ -56,12 +56,24 @@ pub(super) fn keeps_defaults(test: &Test) -> bool {
     position("defaults", test).is_some()
 }
 
+/// Whether a test needs the real program in the built-in image.
+pub(super) fn runs_builtin_image(test: &Test) -> bool {
+    position("built-in image", test).is_some()
+}
+
 /// A rule that matches nothing is about a test that was renamed.
 pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();
-    for (line, prefix) in ["election", "waiting", "heavy", "defaults", "quick"]
-        .into_iter()
-        .flat_map(section)
+    for (line, prefix) in [
+        "election",
+        "waiting",
+        "heavy",
+        "defaults",
+        "built-in image",
+        "quick",
+    ]
+    .into_iter()
+    .flat_map(section)
     {
         let is_used = names.iter().any(|name| name.starts_with(prefix));
         ensure!(
