@@ -37,11 +37,20 @@ impl From<clap::Error> for ConfigError {
 
 /// Reads the words, the environment and the file that they name.
 pub(crate) fn parse(words: &[OsString]) -> Result<Cli, ConfigError> {
-    parse_with(|| args::single::parser_for(words), words).or_else(|_| parse_with(Cli::command, words))
+    // The parser is chosen before the file is read: a pipe can be read only once.
+    let single = || args::single::parser_for(words);
+    match single().try_get_matches_from(words).and_then(with_sources) {
+        Ok(cli) => with_settings(cli, single, words),
+        Err(_) => with_settings(
+            with_sources(Cli::command().try_get_matches_from(words)?)?,
+            Cli::command,
+            words,
+        ),
+    }
 }
 
-fn parse_with(parser: impl Fn() -> Command, words: &[OsString]) -> Result<Cli, ConfigError> {
-    let cli = with_sources(parser().try_get_matches_from(words)?)?;
+/// Parses a server's arguments again, with the settings of its file and of etcd's variables as defaults.
+fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, words: &[OsString]) -> Result<Cli, ConfigError> {
     let Some((server, file)) = named(&cli) else {
         return Ok(cli);
     };

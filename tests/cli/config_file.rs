@@ -179,3 +179,17 @@ fn under_the_name_etcd_the_file_is_etcds_and_counts_alone() {
         assert!(refused.stderr.contains(wanted), "{text}: {}", refused.stderr);
     }
 }
+
+#[test]
+fn an_invalid_file_is_refused_also_from_a_pipe() {
+    let scratch = Scratch::new();
+    let mut command = Command::new("sh");
+    command
+        .args([
+            "-c",
+            r#"echo 'unknown = 1' | "$0" store --data-dir "$1" --config /dev/stdin"#,
+        ])
+        .arg(berth().program())
+        .arg(scratch.join("data"));
+    run(&mut command, LIMIT).refused("has no such setting");
+}
