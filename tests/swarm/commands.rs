@@ -222,3 +222,21 @@ fn a_job_that_a_client_has_run_after_an_outage_does_not_run_again() {
     expect_why(&hosts, 0, "job", "only running containers");
     assert_eq!(hosts.docker(1)[0].ok(&["logs", "job"]), "first\nagain");
 }
+
+#[test]
+fn a_host_that_was_off_removes_anonymous_volumes_only_for_rm_v() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    run_on_last(&docker, 2, &["with", "without"], "-v /data --stop-timeout 0");
+    let kept = docker.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "without"]);
+    hosts.power_off(1);
+    crate::expect_lost(&hosts, 0, 1);
+    docker.ok(&["rm", "-fv", "with"]);
+    docker.ok(&["rm", "-f", "without"]);
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    let own = hosts.docker(1).remove(0);
+    until("the removal", PATIENCE, || {
+        (own.ok(&["ps", "-aq"]).is_empty() && own.ok(&["volume", "ls", "-q"]) == kept).then_some(())
+    });
+}

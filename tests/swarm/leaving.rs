@@ -258,5 +258,7 @@ fn a_voter_with_a_full_disk_hands_its_vote_over_when_it_is_forced_to_leave() {
         "{left:?}"
     );
     put(&hosts, 1, "after", "1");
+    let has_hint = (left.stdout + &left.stderr).contains("berth hosts rm host0");
+    assert!(has_hint || listed(&hosts, 1).len() == 1);
     hosts.leave_free(0, 4_096);
 }

@@ -45,6 +45,8 @@ fn a_silent_host_is_named_and_a_lost_one_comes_back() {
             .stderr
             .contains("host2")
     );
+    let why = hosts.berth(0, &["why", "web2"]).stdout;
+    assert!(why.contains("respond"), "{why}");
     hosts.process(2).signal(Signal::SIGCONT);
     until("the host that was silent", PATIENCE, || {
         (!all(&hosts, 0).contains("Unknown")).then_some(())

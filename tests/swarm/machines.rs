@@ -12,15 +12,16 @@ use crate::{PATIENCE, berth, door, expect_key, host_of, listed, put, sleeper, to
 const LONG: Duration = Duration::from_secs(120);
 
 /// A system of its own for sshd: changes of /etc and of the places that berth is installed in stay inside, and everything ends with
-/// the first process. `admin` may use sudo, and `guest` may not.
+/// the first process. `admin` may use sudo, and `guest` may not. Each login prints a greeting.
 const SYSTEM: &str = r#"
     mkdir "$1/etc"; mount -t tmpfs tmpfs "$1/etc"; mkdir "$1/etc/upper" "$1/etc/work"
     mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/etc/upper,workdir=$1/etc/work" /etc
     for place in /run /usr/local/bin /var/log; do mount -t tmpfs -o mode=755 tmpfs $place; done
     mkdir /run/sshd; mkdir -m 777 /run/open; cp "$1/authorized" /etc/authorized; chmod 644 /etc/authorized
     for user in admin:4711 guest:4712; do
-        echo "${user%:*}:x:${user#*:}:65534::/:/bin/sh" >> /etc/passwd; echo "${user%:*}:*:1::::::" >> /etc/shadow
+        echo "${user%:*}:x:${user#*:}:65534::/run/open:/bin/bash" >> /etc/passwd; echo "${user%:*}:*:1::::::" >> /etc/shadow
     done
+    echo 'echo Welcome' > /run/open/.bashrc
     grep -q ^sshd: /etc/passwd || echo sshd:x:4713:65534::/run/sshd:/bin/false >> /etc/passwd
     printf 'Defaults !fqdn\nadmin ALL=(ALL) NOPASSWD: ALL\n' > /etc/sudoers.d/admin
     /usr/sbin/sshd -D -e -f /dev/null -h "$1/host-key" -o AuthorizedKeysFile=/etc/authorized -o StrictModes=no -o UsePAM=no \
@@ -152,6 +153,7 @@ fn expect_failures(operator: &Operator<'_>, create: &str) {
 /// docker-machine's commands for the machine `box`, on which the container `db` runs.
 fn expect_commands(operator: &Operator<'_>) {
     for (line, printed) in [
+        ("berth machine ssh box rm /run/open/.bashrc", "Welcome"),
         (
             "eval $(berth machine env box); berth machine active; eval $(berth machine env -u); echo $DOCKER_HOST-",
             "box\n-",

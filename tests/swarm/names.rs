@@ -149,6 +149,11 @@ fn an_empty_twin_never_wins_and_a_host_that_is_cut_off_makes_none() {
     door(&hosts, 0)
         .run(&["volume", "create", "other"])
         .refused("majority");
+    // As after an attempt that the store has not recorded.
+    hosts.docker(0)[0].ok(&["volume", "create", "other"]);
+    door(&hosts, 0)
+        .run(&["volume", "create", "other"])
+        .refused("has not recorded");
     until("the warning of why", PATIENCE, || {
         hosts
             .berth(0, &["why", "web"])
@@ -298,4 +303,32 @@ fn a_volume_is_known_to_the_cluster_when_its_creation_is_confirmed() {
         "{refused:?}"
     );
     assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
+}
+
+#[test]
+fn an_empty_twin_of_its_network_does_not_split_a_project() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    // On host0 it is what an `up` leaves while host1 is silent.
+    for at in [1, 0] {
+        hosts.docker(at)[0].ok(&[
+            "network",
+            "create",
+            "--label",
+            "com.docker.compose.project=shop",
+            "shop",
+        ]);
+    }
+    sleeper(
+        &door(&hosts, 1),
+        "api",
+        "--network shop -e constraint:node==host1",
+    )
+    .ok();
+    sleeper(&docker, "web", "--network shop").ok();
+    assert_eq!(host_of(&docker, "web"), 1);
+    assert_eq!(
+        hosts.docker(0)[0].ok(&["network", "ls", "-q", "--filter", "name=shop"]),
+        ""
+    );
 }

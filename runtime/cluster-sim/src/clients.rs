@@ -225,7 +225,7 @@ impl World {
         expectation.may_be_gone |= removes;
         if is_silent {
             self.record("removals from silent hosts", &id);
-            return self.write(asked, Purpose::Other, retire(&id, container));
+            return self.write(asked, Purpose::Other, retire(&id, container, false));
         }
         self.record(
             if removes { "removals" } else { "stops" },

@@ -291,6 +291,9 @@ pub struct Eviction {
     /// the store has gone back to a backup.
     #[serde(default)]
     pub is_unmade: bool,
+    /// A client has asked to remove the container's anonymous volumes too (`rm -v`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_volumes: bool,
 }
 
 /// An operator wants a container on another host.

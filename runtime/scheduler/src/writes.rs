@@ -92,23 +92,27 @@ impl Writes {
 
     /// The instance that was made for this place has to go.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
-        self.evict_as(id, placement, false)
+        self.evict_as(id, placement, false, false)
     }
 
     /// The same for the instance of a report, which may not have been made at all.
     pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
-        self.evict_as(id, &report.placement, report.observed.is_none())
+        self.evict_as(id, &report.placement, report.observed.is_none(), false)
     }
 
-    fn evict_as(&mut self, id: &str, placement: &Placement, is_unmade: bool) -> &mut Self {
-        let generation = placement.generation;
-        self.set(
-            keys::eviction(&placement.host, id),
-            &Eviction {
-                generation,
-                is_unmade,
-            },
-        )
+    fn evict_as(
+        &mut self,
+        id: &str,
+        placement: &Placement,
+        is_unmade: bool,
+        with_volumes: bool,
+    ) -> &mut Self {
+        let eviction = Eviction {
+            generation: placement.generation,
+            is_unmade,
+            with_volumes,
+        };
+        self.set(keys::eviction(&placement.host, id), &eviction)
     }
 
     /// In a planned move: the new instance has to go.
@@ -143,9 +147,13 @@ impl Writes {
 
     /// Removes a container from the cluster, and its instance from its host.
     pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
+        self.retire_as(id, container, false)
+    }
+
+    fn retire_as(&mut self, id: &str, container: &Container, with_volumes: bool) -> &mut Self {
         self.if_unchanged(id, container);
         if let Some(report) = &container.report {
-            self.evict_reported(id, report);
+            self.evict_as(id, &report.placement, report.observed.is_none(), with_volumes);
         }
         self.evict_staged(id, container).forget(id)
     }
@@ -177,8 +185,8 @@ pub fn withdraw(id: &str) -> Transaction {
 
 /// Removes a container whose host does not respond; that host removes its instance when it is back.
 #[must_use]
-pub fn retire(id: &str, container: &Container) -> Transaction {
-    Writes::default().retire(id, container).done()
+pub fn retire(id: &str, container: &Container, with_volumes: bool) -> Transaction {
+    Writes::default().retire_as(id, container, with_volumes).done()
 }
 
 /// Leaves a container to its host, which is about to leave the cluster.

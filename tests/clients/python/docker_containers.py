@@ -95,6 +95,9 @@ stream = box.exec_run(["sh", "-c", "echo a; echo b"], stream=True).output
 assert b"".join(stream) == b"a\nb\n"
 assert b"tty" in box.exec_run(["sh", "-c", "test -t 1 && echo tty"], tty=True).output
 assert box.exec_run("id -u", user="app").output == b"1000\n"
+# docker-py loses output that arrives together with the head of the response.
+for _ in range(30):
+    assert box.exec_run(["echo", "hello"]).output == b"hello\n"
 made = client.api.exec_create(box.id, "cat", stdin=True)
 socket = client.api.exec_start(made["Id"], socket=True)
 raw = getattr(socket, "_sock", socket)

@@ -23,12 +23,22 @@ pub(super) struct ContainerFact {
     pub(super) reason: Option<String>,
 }
 
-/// None when no engine responds, or no host has such a container. This host's own comes first, unless the cluster has placed one.
-pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Option<ContainerFact> {
-    if name.is_empty() || name.contains('/') {
-        return None;
-    }
-    let own = containers::client(global).ok()?;
+/// What the engines say about a name.
+#[derive(Debug, Default)]
+pub(super) enum Search {
+    /// No engine runs here, or no host has such a container.
+    #[default]
+    Missing,
+    /// A host that may have it did not respond in time.
+    Incomplete,
+    Found(ContainerFact),
+}
+
+/// This host's own container comes first, unless the cluster has placed one.
+pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Search {
+    let (Ok(own), false) = (containers::client(global), name.is_empty() || name.contains('/')) else {
+        return Search::Missing;
+    };
     let cluster = if let Endpoint::Unix(socket) = own.endpoint() {
         Some(EngineClient::unix(
             &socket.with_file_name(berth_wire::cluster::SOCKET),
@@ -38,11 +48,13 @@ pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Option<
     };
     let own = (!is_placed || cluster.is_none()).then_some(own);
     for client in own.into_iter().chain(cluster) {
-        if let Ok(Ok(container)) = timeout(PATIENCE, client.inspect(name)).await {
-            return Some(fact(&container));
+        match timeout(PATIENCE, client.inspect(name)).await {
+            Ok(Ok(container)) => return Search::Found(fact(&container)),
+            Ok(Err(error)) if error.engine_status().is_none_or(|status| status < 500) => {}
+            Ok(Err(_)) | Err(_) => return Search::Incomplete,
         }
     }
-    None
+    Search::Missing
 }
 
 /// The names of the cluster's hosts that do not respond.

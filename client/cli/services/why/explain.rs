@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::engine::ContainerFact;
+use super::engine::Search;
 use berth_discovery::announce::{
     Change, HEALTHY, InstanceDocument, parse_place, why_no_segment, why_unreachable,
 };
@@ -30,8 +30,8 @@ pub(super) struct Evidence {
     pub(super) keys: BTreeMap<String, String>,
     /// The newest first.
     pub(super) changes: Vec<Change>,
-    /// The container of that name, if an engine has one.
-    pub(super) container: Option<ContainerFact>,
+    /// The container of that name.
+    pub(super) container: Search,
     /// The names of the cluster's hosts that do not respond.
     pub(super) silent_hosts: Vec<String>,
     /// RFC 3339.
@@ -86,13 +86,15 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
     if instances.is_empty() {
         let reason = match why_no_segment(&evidence.name) {
             Some(reason) => format!("no service can have this name: {reason}"),
-            None if evidence.silent_hosts.is_empty() => {
-                "no service and no container with a port has this name".to_owned()
-            }
-            None => format!(
+            None if !evidence.silent_hosts.is_empty() => format!(
                 "no host that responds has a service or a container of this name; silent: {}",
                 evidence.silent_hosts.join(", ")
             ),
+            None if matches!(evidence.container, Search::Incomplete) => {
+                "no service has this name, and a host that may have such a container does not respond"
+                    .to_owned()
+            }
+            None => "no service and no container with a port has this name".to_owned(),
         };
         instances.push(Verdict {
             reason,
@@ -187,7 +189,9 @@ fn of_other_keys(evidence: &Evidence) -> Vec<Verdict> {
 
 /// A container of this name that the store knows nothing of.
 fn of_container(evidence: &Evidence) -> Option<Verdict> {
-    let container = evidence.container.as_ref()?;
+    let Search::Found(container) = &evidence.container else {
+        return None;
+    };
     let is_told = |instance: &InstanceDocument| instance.id == container.id;
     let directory = format!("{}/{}/", evidence.prefix, container.name);
     let own_key = |key: &String| key.starts_with(&directory);

@@ -157,8 +157,8 @@ pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterErro
     Ok(())
 }
 
-/// Stops and removes a container, with the networks that it leaves empty. Its anonymous volumes stay, unless it was created for a
-/// planned move that is being aborted and no process can have written to them.
+/// Stops and removes a container, with the networks that it leaves empty. Its anonymous volumes stay, unless a client has asked
+/// otherwise, or it was created for a planned move that is being aborted and no process can have written to them.
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(seen) = engine.container(id).await? {
@@ -177,7 +177,10 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
         let is_down = !view.containers.contains_key(id) && seen.config.labels.contains_key(COMPOSE_PROJECT);
         let has_moved = is_aborted || is_elsewhere(Container::host);
         let is_unused = is_aborted && seen.state.status == "created" && !shares_volumes(&view, id);
-        engine.remove_container(id, is_unused).await?;
+        let is_asked = view
+            .eviction(own, id)
+            .is_some_and(|eviction| eviction.with_volumes);
+        engine.remove_container(id, is_unused || is_asked).await?;
         for (_, network) in networks_of(&seen) {
             let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT].is_string();
             if has_moved

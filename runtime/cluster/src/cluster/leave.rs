@@ -84,22 +84,7 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
-        joined.remove_foreign_containers(&joined.store.snapshot()).await?;
-        let holds_member =
-            joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
-        // The last host keeps the cluster's keys.
-        if holds_member && !was_last {
-            self.fall_back(StoreRole::Restored).await?;
-        } else {
-            let alone = self.fall_back(StoreRole::Alone).await;
-            self.half.retire_saved_store()?;
-            alone?;
-        }
-        let containers = if joined.identity.is_duplicate() {
-            "the placed containers of its original were removed here, and their volumes kept"
-        } else {
-            "its containers go on"
-        };
+        let alone = self.continue_alone(&joined, was_last).await;
         let kept = self.half.take_set_aside().into_iter();
         let kept = kept.map(|path| {
             format!(
@@ -107,12 +92,31 @@ impl Cluster {
                 path.display()
             )
         });
-        Ok(
-            std::iter::once(format!("this host is on its own again; {containers}"))
-                .chain(warning)
-                .chain(kept)
-                .collect(),
-        )
+        let notes = warning.into_iter().chain(kept);
+        if let Err(error) = alone {
+            let lines: Vec<String> = std::iter::once(error.to_string()).chain(notes).collect();
+            return Err(ClusterError::unavailable(lines.join("; ")));
+        }
+        let containers = if joined.identity.is_duplicate() {
+            "the placed containers of its original were removed here, and their volumes kept"
+        } else {
+            "its containers go on"
+        };
+        let summary = format!("this host is on its own again; {containers}");
+        Ok(std::iter::once(summary).chain(notes).collect())
+    }
+
+    /// Gives the host a store of its own. The last host keeps the cluster's keys.
+    async fn continue_alone(&self, joined: &Joined, was_last: bool) -> Result<(), ClusterError> {
+        joined.remove_foreign_containers(&joined.store.snapshot()).await?;
+        let holds_member =
+            joined.identity.own().is_member || self.half.has_saved_store() || self.half.was_removed();
+        if holds_member && !was_last {
+            return self.fall_back(StoreRole::Restored).await;
+        }
+        let alone = self.fall_back(StoreRole::Alone).await;
+        self.half.retire_saved_store()?;
+        alone
     }
 
     /// Removes this host from the cluster's store; true if it was the last one. With `force` a move only delays that.

@@ -334,7 +334,17 @@ impl Cluster {
                     None => Ok(()),
                 }
             };
-            match removing.await {
+            // A member that removes itself may not see the commit, and then responds to nothing. The others tell it.
+            let is_removed = async {
+                while name != joined.identity.name() || !self.half.was_removed() {
+                    sleep(RETRY_INTERVAL).await;
+                }
+            };
+            let result = tokio::select! {
+                result = removing => result,
+                () = is_removed => Ok(()),
+            };
+            match result {
                 Ok(()) => break Ok(()),
                 // The other hosts may have left meanwhile, and the only member cannot be removed.
                 Err(error) if begun.elapsed() > LEAVING || joined.store.snapshot().hosts.len() == 1 => {

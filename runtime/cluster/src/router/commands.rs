@@ -264,7 +264,7 @@ impl Router {
             }));
         }
         if is_silent || is_moving {
-            if !self.retire(&id).await {
+            if !self.retire(&id, head.flag("v")).await {
                 return Err(ClusterError::unavailable(
                     "the cluster's store does not answer, so the container may or may not be removed: repeat the command",
                 ));
@@ -288,7 +288,7 @@ impl Router {
             let is_gone =
                 |view: &crate::state::view::View| (!view.containers.contains_key(&id)).then_some(());
             self.store.until(REPORT_TIMEOUT, is_gone).await;
-            if !self.retire(&id).await {
+            if !self.retire(&id, head.flag("v")).await {
                 return Err(self.unrecorded(&host, "removed"));
             }
         }
@@ -296,11 +296,11 @@ impl Router {
     }
 
     /// Removes a container from the store, wherever it is by now; false if that is not confirmed in time.
-    pub(super) async fn retire(&self, id: &str) -> bool {
+    pub(super) async fn retire(&self, id: &str, with_volumes: bool) -> bool {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {
             while let Some(container) = self.placed(id) {
-                if self.store.write(&retire(id, &container)).await != CommitOutcome::Applied {
+                if self.store.write(&retire(id, &container, with_volumes)).await != CommitOutcome::Applied {
                     sleep(RETRY_INTERVAL).await;
                 }
             }

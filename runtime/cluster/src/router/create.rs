@@ -98,7 +98,7 @@ impl Router {
                     .then_some(())
             };
             self.store.until(WRITE_TIMEOUT, is_reported).await;
-            if !self.retire(&id).await {
+            if !self.retire(&id, false).await {
                 return Err(self.no_majority("no response in time").await);
             }
         }

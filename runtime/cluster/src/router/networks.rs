@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::head::Head;
 use super::{Route, Router};
-use crate::agent::documents::{is_user_network, network_body};
+use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body};
 use crate::agent::steps::{ensure_network, remove_if_unused};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
@@ -56,6 +56,39 @@ impl Router {
             remove_if_unused(&self.agent, network_id).await;
         }
         self.change((host, &id), head.target.clone(), body, done).await
+    }
+
+    /// A Compose project's network is the one that has its containers. An `up` that did not see that one, because its host was
+    /// silent, has made an empty one here, which is removed.
+    pub(super) async fn network_of_project(
+        self: &Arc<Self>,
+        name: &str,
+        found: (String, Value),
+    ) -> (String, Value) {
+        let (host, own) = &found;
+        let (project, id) = (
+            &own["Labels"][COMPOSE_PROJECT],
+            own["Id"].as_str().unwrap_or_default(),
+        );
+        if *host != self.identity.id
+            || !project.is_string()
+            || self.engines.local().is_unused("network", id).await != Ok(true)
+        {
+            return found;
+        }
+        for (host, other) in self
+            .other_holders(&format!("/networks/{}", encode(name)), |_| false)
+            .await
+        {
+            if other["Labels"][COMPOSE_PROJECT] == *project
+                && other["Id"] != id
+                && self.engines.on(&host).is_unused("network", name).await == Ok(false)
+            {
+                remove_if_unused(&self.agent, id).await;
+                return (host, other);
+            }
+        }
+        found
     }
 
     /// `network rm`. One that only a silent host has is not "not found".

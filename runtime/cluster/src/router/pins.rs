@@ -163,7 +163,7 @@ impl Router {
         let holders = self
             .holders(&format!("/networks/{}", encode(name)), |one| id_in(one).is_some())
             .await?;
-        let Some((host, network)) = holders.into_iter().next() else {
+        let Some(holder) = holders.into_iter().next() else {
             // As on one host, the network has to be there at the start; the client will make it where it asks.
             add(
                 request,
@@ -174,6 +174,7 @@ impl Router {
             );
             return Ok(());
         };
+        let (host, network) = self.network_of_project(name, holder).await;
         let reported = || id_in(&self.store.view.borrow().status.get(&host)?.inventory);
         let id = network["Id"]
             .as_str()

@@ -178,16 +178,17 @@ impl Router {
             requested.insert(name.to_owned());
         }
         let name = request["Name"].as_str().unwrap_or_default();
-        if name.is_empty() || self.engines.on(&host).volume(name).await?.is_some() {
+        if name.is_empty() {
             return Ok(Route::Forward(host, head.target.clone()));
         }
         let response = self
             .engines
             .send(&host, (Method::POST, &head.target), &request, LOCAL_TIMEOUT)
             .await?;
+        // Also if it existed: the store may not have recorded an earlier attempt.
         if response.status.is_success() && !self.until_volume_reported(&host, name).await {
             return Err(ClusterError::unavailable(format!(
-                "the volume {name} was created, but the cluster's store has not recorded that, so other hosts may not know it"
+                "the volume {name} exists, but the cluster's store has not recorded it, so other hosts may not know it"
             )));
         }
         Ok(Route::Respond(

@@ -13,7 +13,7 @@ use crate::state::Stored;
 
 /// Why a group stays on a drained host.
 const STOPPED: &str = "it does not run";
-const STARTED_LATER: &str = "it was started after the drain; repeat the command to move it";
+const STARTED_LATER: &str = "it was started after the drain; repeat berth drain to move it";
 
 impl<'a> Round<'a, '_> {
     /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.

@@ -136,7 +136,7 @@ fn a_container_that_is_removed_during_its_move_stays_removed() {
     cluster.run(&on("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
-    assert!(cluster.write(&retire("web", &cluster.state.containers["web"])));
+    assert!(cluster.write(&retire("web", &cluster.state.containers["web"], false)));
     cluster.stalled.clear();
     cluster.wait(0);
     assert!(
