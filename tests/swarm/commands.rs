@@ -240,3 +240,36 @@ fn a_host_that_was_off_removes_anonymous_volumes_only_for_rm_v() {
         (own.ok(&["ps", "-aq"]).is_empty() && own.ok(&["volume", "ls", "-q"]) == kept).then_some(())
     });
 }
+
+#[test]
+fn a_removed_network_does_not_come_back_with_the_host_that_it_failed_over_from() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    docker.ok(&["network", "create", "back"]);
+    run_on_last(&docker, 2, &["web"], "--restart always --network back");
+    expect_why(&hosts, 0, "web", "keeps its image ready");
+    hosts.power_off(1);
+    until("the fail-over", PATIENCE, || {
+        (running_on(&hosts, 0) == ["web"]).then_some(())
+    });
+    docker.ok(&["rm", "-f", "web"]);
+    docker.ok(&["network", "rm", "back"]);
+    hosts.lan.heal();
+    hosts.begin(1, "host1");
+    let own = hosts.docker(1).remove(0);
+    until("the removal", PATIENCE, || {
+        own.ok(&["network", "ls", "-q", "--filter", "name=back"])
+            .is_empty()
+            .then_some(())
+    });
+}
+
+#[test]
+fn a_host_that_is_lost_right_after_a_rename_is_listed_with_the_new_name() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    run_on_last(&docker, 2, &["before"], "-v data:/data");
+    docker.ok(&["rename", "before", "after"]);
+    hosts.process(1).kill();
+    assert_eq!(docker.ok(&["ps", "-a", "--format", "{{.Names}}"]), "after");
+}

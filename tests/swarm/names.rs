@@ -307,17 +307,14 @@ fn a_volume_is_known_to_the_cluster_when_its_creation_is_confirmed() {
 
 #[test]
 fn an_empty_twin_of_its_network_does_not_split_a_project() {
-    let hosts = cluster(2);
-    let docker = door(&hosts, 0);
-    // On host0 it is what an `up` leaves while host1 is silent.
-    for at in [1, 0] {
-        hosts.docker(at)[0].ok(&[
-            "network",
-            "create",
-            "--label",
-            "com.docker.compose.project=shop",
-            "shop",
-        ]);
+    let hosts = cluster(3);
+    let create = |at: u8, kind: &str, name: &str| {
+        hosts.docker(at)[0].ok(&[kind, "create", "--label", "com.docker.compose.project=shop", name]);
+    };
+    let has_network = |at: u8| hosts.docker(at)[0].run(&["network", "inspect", "shop"]).code == 0;
+    // On host0 and host2 it is what an `up` leaves while host1 is silent.
+    for at in [1, 0, 2] {
+        create(at, "network", "shop");
     }
     sleeper(
         &door(&hosts, 1),
@@ -325,10 +322,18 @@ fn an_empty_twin_of_its_network_does_not_split_a_project() {
         "--network shop -e constraint:node==host1",
     )
     .ok();
-    sleeper(&docker, "web", "--network shop").ok();
-    assert_eq!(host_of(&docker, "web"), 1);
-    assert_eq!(
-        hosts.docker(0)[0].ok(&["network", "ls", "-q", "--filter", "name=shop"]),
-        ""
-    );
+    // Its status has the network when it has the volume.
+    door(&hosts, 1).ok(&["volume", "create", "later"]);
+    let docker = door(&hosts, 0);
+    sleeper(&docker, "refused", "--network shop -e constraint:node==none").refused("no host fits");
+    assert!(has_network(0));
+    for name in ["web", "worker"] {
+        sleeper(&docker, name, "--network shop").ok();
+        assert_eq!(host_of(&docker, name), 1);
+        assert!(!has_network(0));
+    }
+    // With a volume, host2 has a project of its own.
+    create(2, "volume", "shop_data");
+    sleeper(&door(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();
+    assert_eq!(host_of(&docker, "job"), 2);
 }

@@ -283,7 +283,7 @@ pub struct Failure {
 }
 
 /// A host has to remove its instance of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eviction {
     /// An instance of a later generation stays.
     pub generation: u64,
@@ -294,6 +294,9 @@ pub struct Eviction {
     /// A client has asked to remove the container's anonymous volumes too (`rm -v`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
+    /// Another host has taken the container over, and with it its networks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_moved: bool,
 }
 
 /// An operator wants a container on another host.

@@ -92,26 +92,21 @@ impl Writes {
 
     /// The instance that was made for this place has to go.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
-        self.evict_as(id, placement, false, false)
+        self.evict_as(id, placement, Eviction::default())
     }
 
-    /// The same for the instance of a report, which may not have been made at all.
+    /// The same for the instance of a report, whose container another host takes over. It may not have been made at all.
     pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
-        self.evict_as(id, &report.placement, report.observed.is_none(), false)
+        let eviction = Eviction {
+            is_unmade: report.observed.is_none(),
+            has_moved: true,
+            ..Eviction::default()
+        };
+        self.evict_as(id, &report.placement, eviction)
     }
 
-    fn evict_as(
-        &mut self,
-        id: &str,
-        placement: &Placement,
-        is_unmade: bool,
-        with_volumes: bool,
-    ) -> &mut Self {
-        let eviction = Eviction {
-            generation: placement.generation,
-            is_unmade,
-            with_volumes,
-        };
+    fn evict_as(&mut self, id: &str, placement: &Placement, mut eviction: Eviction) -> &mut Self {
+        eviction.generation = placement.generation;
         self.set(keys::eviction(&placement.host, id), &eviction)
     }
 
@@ -153,7 +148,12 @@ impl Writes {
     fn retire_as(&mut self, id: &str, container: &Container, with_volumes: bool) -> &mut Self {
         self.if_unchanged(id, container);
         if let Some(report) = &container.report {
-            self.evict_as(id, &report.placement, report.observed.is_none(), with_volumes);
+            let eviction = Eviction {
+                is_unmade: report.observed.is_none(),
+                with_volumes,
+                ..Eviction::default()
+            };
+            self.evict_as(id, &report.placement, eviction);
         }
         self.evict_staged(id, container).forget(id)
     }

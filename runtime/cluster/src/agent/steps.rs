@@ -175,12 +175,15 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
         let is_aborted = is_staged && is_elsewhere(Container::holder);
         // A project that was taken down meanwhile could not remove its networks here.
         let is_down = !view.containers.contains_key(id) && seen.config.labels.contains_key(COMPOSE_PROJECT);
-        let has_moved = is_aborted || is_elsewhere(Container::host);
-        let is_unused = is_aborted && seen.state.status == "created" && !shares_volumes(&view, id);
-        let is_asked = view
+        let eviction = view
             .eviction(own, id)
-            .is_some_and(|eviction| eviction.with_volumes);
-        engine.remove_container(id, is_unused || is_asked).await?;
+            .map(|eviction| **eviction)
+            .unwrap_or_default();
+        let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);
+        let is_unused = is_aborted && seen.state.status == "created" && !shares_volumes(&view, id);
+        engine
+            .remove_container(id, is_unused || eviction.with_volumes)
+            .await?;
         for (_, network) in networks_of(&seen) {
             let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT].is_string();
             if has_moved

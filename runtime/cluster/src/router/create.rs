@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::head::Head;
+use super::pins::Pinned;
 use super::request::understand;
 use super::{Route, Router};
 use crate::agent::steps::remove_if_unused;
@@ -52,7 +53,10 @@ impl Router {
             return local_error();
         };
         self.check_name(&request.name, None).await?;
-        let mut warnings = self.pin(&mut request, &read).await?;
+        let Pinned {
+            mut warnings,
+            empty_twins,
+        } = self.pin(&mut request, &read).await?;
         request.asked.clone_from(&self.identity.id);
         request.image = image;
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
@@ -70,6 +74,9 @@ impl Router {
         }
         if host != self.identity.id {
             self.remove_placeholders(&request).await;
+            for network in &empty_twins {
+                remove_if_unused(&self.agent, network).await;
+            }
         }
         Ok(Route::Respond(
             StatusCode::CREATED,

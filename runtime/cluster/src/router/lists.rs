@@ -159,7 +159,18 @@ impl Router {
         let status = view.status.get(&host.id);
         let silence = self.engines.silence(host);
         let containers = status.iter().flat_map(|status| &status.containers);
-        let rows = containers.filter_map(|container| serde_json::to_value(container).ok());
+        let rows = containers.filter_map(|container| {
+            let mut row = serde_json::to_value(container).ok()?;
+            // The store records a `rename` before the host's status has it.
+            if let Some(placed) = view
+                .containers
+                .get(&container.id)
+                .filter(|one| one.observed().is_some())
+            {
+                row["Names"] = json!([format!("/{}", placed.name())]);
+            }
+            Some(row)
+        });
         let mut rows: Vec<Value> = rows.filter(|row| merge::fits(row, all, filters)).collect();
         for row in &mut rows {
             let container = row["Id"].as_str().and_then(|id| view.containers.get(id));

@@ -58,37 +58,46 @@ impl Router {
         self.change((host, &id), head.target.clone(), body, done).await
     }
 
-    /// A Compose project's network is the one that has its containers. An `up` that did not see that one, because its host was
-    /// silent, has made an empty one here, which is removed.
-    pub(super) async fn network_of_project(
+    /// The twin of an empty Compose network that has the project's containers, and its host. An `up` makes an empty twin when it
+    /// does not see the network, because that one's host is silent.
+    pub(super) async fn twin_in_use(
         self: &Arc<Self>,
-        name: &str,
-        found: (String, Value),
-    ) -> (String, Value) {
-        let (host, own) = &found;
-        let (project, id) = (
-            &own["Labels"][COMPOSE_PROJECT],
-            own["Id"].as_str().unwrap_or_default(),
+        host: &str,
+        network: &Value,
+    ) -> Option<(String, Value)> {
+        let (project, name) = (
+            network["Labels"][COMPOSE_PROJECT].as_str()?,
+            network["Name"].as_str()?,
         );
-        if *host != self.identity.id
-            || !project.is_string()
-            || self.engines.local().is_unused("network", id).await != Ok(true)
-        {
-            return found;
+        let view = self.store.snapshot();
+        let has_twin = |other: &String| {
+            let mut networks = view
+                .status
+                .get(other)
+                .into_iter()
+                .flat_map(|status| status.inventory.networks.values());
+            other != host && view.is_ready(other) && networks.any(|known| known == name)
+        };
+        if !view.hosts.keys().any(has_twin) {
+            return None;
         }
-        for (host, other) in self
-            .other_holders(&format!("/networks/{}", encode(name)), |_| false)
-            .await
+        let (engine, label) = (self.engines.on(host), format!("{COMPOSE_PROJECT}={project}"));
+        // With volumes of its own, the host has a project of its own by that name.
+        if engine.is_unused("network", name).await != Ok(true)
+            || engine.has_volume_with(&label).await != Ok(false)
         {
-            if other["Labels"][COMPOSE_PROJECT] == *project
-                && other["Id"] != id
-                && self.engines.on(&host).is_unused("network", name).await == Ok(false)
+            return None;
+        }
+        for other in view.hosts.keys().filter(|other| has_twin(other)) {
+            let engine = self.engines.on(other);
+            if let Ok(Some(twin)) = engine.network(name).await
+                && twin["Labels"][COMPOSE_PROJECT] == project
+                && engine.is_unused("network", name).await == Ok(false)
             {
-                remove_if_unused(&self.agent, id).await;
-                return (host, other);
+                return Some((other.clone(), twin));
             }
         }
-        found
+        None
     }
 
     /// `network rm`. One that only a silent host has is not "not found".

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::{Image, Pin, Request, Tie};
+use berth_scheduler::{Image, Pin, Request, Rule, Tie};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::CreateRequest;
 use serde_json::Value;
@@ -17,6 +17,15 @@ use crate::transport::http::encode;
 
 /// The hosts that have an object, each with its document; null for a host that does not respond.
 pub(super) type Holders = Vec<(String, Value)>;
+
+/// What is left to do after pinning.
+#[derive(Debug, Default)]
+pub(super) struct Pinned {
+    /// For the client.
+    pub(super) warnings: Vec<String>,
+    /// The ids of this host's empty networks that were passed over. They are removed once the container exists.
+    pub(super) empty_twins: Vec<String>,
+}
 
 impl Router {
     /// This host if it has something, and else all others that have.
@@ -84,13 +93,13 @@ impl Router {
         }))
     }
 
-    /// Notes in a request where its containers, networks, volumes and paths are. Returns warnings for the client.
+    /// Notes in a request where its containers, networks, volumes and paths are.
     pub(super) async fn pin(
         self: &Arc<Self>,
         request: &mut Request,
         read: &CreateRequest,
-    ) -> Result<Vec<String>, ClusterError> {
-        let mut warnings = Vec::new();
+    ) -> Result<Pinned, ClusterError> {
+        let mut pinned = Pinned::default();
         let config = &read.host_config;
         for name in shared_with(config) {
             // A link may be to a service; the engine refuses what is neither.
@@ -109,11 +118,15 @@ impl Router {
             .endpoints_config
             .keys()
             .chain([&config.network_mode]);
+        let is_bound_here = path_of_host(config).is_some() && request.constraints.iter().all(Rule::is_soft)
+            || self.named_host(request).as_ref() == Some(&self.identity.id);
         for name in networks.filter(|name| is_user_network(name)) {
-            self.pin_network(request, name).await?;
+            pinned
+                .empty_twins
+                .extend(self.pin_network(request, name, is_bound_here).await?);
         }
         for name in volumes(config) {
-            warnings.extend(self.pin_volume(request, name).await?);
+            pinned.warnings.extend(self.pin_volume(request, name).await?);
             request
                 .requirements
                 .bound
@@ -150,10 +163,16 @@ impl Router {
                 is_chosen,
             );
         }
-        Ok(warnings)
+        Ok(pinned)
     }
 
-    async fn pin_network(self: &Arc<Self>, request: &mut Request, name: &str) -> Result<(), ClusterError> {
+    /// Returns the id of an empty twin on this host that was passed over.
+    async fn pin_network(
+        self: &Arc<Self>,
+        request: &mut Request,
+        name: &str,
+        is_bound_here: bool,
+    ) -> Result<Option<String>, ClusterError> {
         let id_in = |inventory: &Inventory| {
             let mut networks = inventory.networks.iter();
             networks
@@ -163,7 +182,7 @@ impl Router {
         let holders = self
             .holders(&format!("/networks/{}", encode(name)), |one| id_in(one).is_some())
             .await?;
-        let Some(holder) = holders.into_iter().next() else {
+        let Some((mut host, mut network)) = holders.into_iter().next() else {
             // As on one host, the network has to be there at the start; the client will make it where it asks.
             add(
                 request,
@@ -172,9 +191,16 @@ impl Router {
                 vec![self.identity.id.clone()],
                 false,
             );
-            return Ok(());
+            return Ok(None);
         };
-        let (host, network) = self.network_of_project(name, holder).await;
+        let (is_own, mut empty_twin) = (host == self.identity.id, None);
+        if network["Name"] == name
+            && !(is_own && is_bound_here)
+            && let Some(twin) = self.twin_in_use(&host, &network).await
+        {
+            empty_twin = network["Id"].as_str().filter(|_| is_own).map(str::to_owned);
+            (host, network) = twin;
+        }
         let reported = || id_in(&self.store.view.borrow().status.get(&host)?.inventory);
         let id = network["Id"]
             .as_str()
@@ -182,7 +208,7 @@ impl Router {
             .or_else(reported)
             .unwrap_or_default();
         if !is_user_network(network["Name"].as_str().unwrap_or(name)) {
-            return Ok(());
+            return Ok(None);
         }
         let is_soft = host == self.identity.id && self.engines.on(&host).is_unused("network", &id).await?;
         if !network.is_null() {
@@ -201,7 +227,7 @@ impl Router {
             vec![with_data.unwrap_or(host)],
             is_soft,
         );
-        Ok(())
+        Ok(empty_twin)
     }
 }
 

@@ -206,6 +206,13 @@ impl Engine<'_> {
             .collect())
     }
 
+    /// Whether a volume of the host has this `KEY=VALUE`.
+    pub(crate) async fn has_volume_with(self, label: &str) -> Result<bool, ClusterError> {
+        let filters = encode(&json!({ "label": [label] }).to_string());
+        let list: Option<Value> = self.get(&format!("/volumes?filters={filters}")).await?;
+        Ok(list.is_some_and(|list| !list["Volumes"][0].is_null()))
+    }
+
     pub(crate) async fn volume(self, name: &str) -> Result<Option<Value>, ClusterError> {
         self.get(&format!("/volumes/{}", encode(name))).await
     }
