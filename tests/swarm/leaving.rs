@@ -262,3 +262,34 @@ fn a_voter_with_a_full_disk_hands_its_vote_over_when_it_is_forced_to_leave() {
     assert!(has_hint || listed(&hosts, 1).len() == 1);
     hosts.leave_free(0, 4_096);
 }
+
+#[test]
+fn a_directory_keeps_its_time_to_live_in_a_join() {
+    berth_harness::need_root();
+    let hosts = Hosts::start(&crate::berth(), 2);
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    for directory in ["/session", "/session/inner"] {
+        hosts.berth(1, &["mkdir", directory, "--ttl", "600"]).ok();
+    }
+    put(&hosts, 1, "session/inner/owner", "b");
+    hosts
+        .berth(
+            1,
+            &["join", "--keep-keys", line.trim_start_matches("berth join ")],
+        )
+        .ok();
+    let session = keys(
+        &hosts,
+        0,
+        "GET",
+        "/v2/keys/session?recursive=true&quorum=true",
+        "",
+    )
+    .unwrap();
+    let inner = &session["node"]["nodes"][0];
+    assert!(
+        session["node"]["ttl"].is_u64() && inner["ttl"].is_u64(),
+        "{session}"
+    );
+    assert_eq!(inner["nodes"][0]["value"], "b");
+}

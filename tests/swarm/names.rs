@@ -332,6 +332,8 @@ fn an_empty_twin_of_its_network_does_not_split_a_project() {
         assert_eq!(host_of(&docker, name), 1);
         assert!(!has_network(0));
     }
+    let elsewhere = "run --rm --network shop -e constraint:node==host2 app true";
+    door(&hosts, 2).ok(&elsewhere.split(' ').collect::<Vec<_>>());
     // With a volume, host2 has a project of its own.
     create(2, "volume", "shop_data");
     sleeper(&door(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();

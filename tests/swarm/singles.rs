@@ -92,3 +92,24 @@ fn a_single_container_outlives_an_upgrade_and_comes_back_after_its_deadline() {
     hosts.berth(0, &["leave"]).ok();
     expect_to_last(&second, Duration::from_secs(9));
 }
+
+#[test]
+fn a_single_container_that_has_just_started_outlives_a_leave() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 1);
+    hosts.join_all();
+    let own = hosts.docker(0).remove(0);
+    door(&hosts, 0).ok(&[
+        "run",
+        "-d",
+        "--name",
+        "one",
+        "--label",
+        "berth.single=true",
+        "app",
+        "sleep",
+        "12",
+    ]);
+    hosts.berth(0, &["leave"]).ok();
+    assert_eq!(own.ok(&["wait", "one"]), "0");
+}

@@ -373,6 +373,18 @@ impl<'a> Check<'a> {
     }
 }
 
+/// Whether a host meets all hard constraints of a request.
+#[must_use]
+pub fn meets_constraints(state: &State, host: &str, request: &Request) -> bool {
+    state.hosts.get(host).is_some_and(|host| {
+        let account = Account::new(state, host);
+        request
+            .constraints
+            .iter()
+            .all(|rule| rule.is_soft() || constraint_holds(rule, &account))
+    })
+}
+
 /// Swarm mode's spellings count, too.
 fn constraint_holds(rule: &Rule, account: &Account<'_>) -> bool {
     let (key, host) = (rule.key(), account.host);

@@ -58,7 +58,7 @@ pub(crate) fn hosts_of(container: &Container) -> impl Iterator<Item = &str> {
 }
 
 impl<'a> Account<'a> {
-    fn new(state: &'a State, host: &'a HostDocument) -> Self {
+    pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
         let status = state.status.get(&host.id).map(|status| &**status);
         let own = status.map(|status| &status.inventory.reserved);
         let containers = status.into_iter().flat_map(|status| &status.containers);

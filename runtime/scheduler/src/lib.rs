@@ -31,6 +31,7 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
+pub use choice::meets_constraints;
 pub use documents::{
     AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Image, Order, Pin,
     Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, Tie,

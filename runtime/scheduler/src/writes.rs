@@ -112,12 +112,16 @@ impl Writes {
 
     /// In a planned move: the new instance has to go.
     pub(crate) fn evict_staged(&mut self, id: &str, container: &Container) -> &mut Self {
+        self.evict_staged_as(id, container, Eviction::default())
+    }
+
+    fn evict_staged_as(&mut self, id: &str, container: &Container, eviction: Eviction) -> &mut Self {
         match container
             .placement
             .as_ref()
             .filter(|_| container.is_handing_over())
         {
-            Some(placement) => self.evict(id, placement),
+            Some(placement) => self.evict_as(id, placement, eviction),
             None => self,
         }
     }
@@ -147,15 +151,22 @@ impl Writes {
 
     fn retire_as(&mut self, id: &str, container: &Container, with_volumes: bool) -> &mut Self {
         self.if_unchanged(id, container);
+        let eviction = Eviction {
+            with_volumes,
+            ..Eviction::default()
+        };
         if let Some(report) = &container.report {
-            let eviction = Eviction {
-                is_unmade: report.observed.is_none(),
-                with_volumes,
-                ..Eviction::default()
-            };
-            self.evict_as(id, &report.placement, eviction);
+            let is_unmade = report.observed.is_none();
+            self.evict_as(
+                id,
+                &report.placement,
+                Eviction {
+                    is_unmade,
+                    ..eviction
+                },
+            );
         }
-        self.evict_staged(id, container).forget(id)
+        self.evict_staged_as(id, container, eviction).forget(id)
     }
 
     pub(crate) fn done(&mut self) -> Transaction {

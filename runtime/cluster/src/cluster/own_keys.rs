@@ -26,6 +26,8 @@ const COPYING: &str = "writing this host's keys to the cluster's store";
 #[derive(Debug, Default)]
 pub(super) struct OwnKeys {
     v2: BTreeMap<String, Node>,
+    /// Directories of v2 with a time to live, parents first. The others come with their keys.
+    directories: Vec<Node>,
     v3: Vec<KeyValue>,
 }
 
@@ -52,7 +54,8 @@ impl OwnKeys {
         let root = store.get("/", options).await;
         let root = root
             .map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
-        collect(root.event.node, services, &mut keys.v2);
+        collect(root.event.node, services, &mut keys);
+        keys.directories.reverse();
         keys.v3 = unleased(store).await.map_err(|error| {
             ClusterError::bad_request(format!(
                 "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its keys behind: \
@@ -81,6 +84,9 @@ impl OwnKeys {
 
     /// Writes those that the store does not have.
     pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
+        for directory in self.directories {
+            copy_v2(store.clone(), directory).await?;
+        }
         at_once(self.v2.into_values().map(|node| copy_v2(store.clone(), node))).await?;
         at_once(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await
     }
@@ -104,10 +110,12 @@ where
 async fn copy_v2(store: EtcdClient, node: Node) -> Result<(), ClusterError> {
     let options = SetOptions {
         prev_exist: Some(false),
+        dir: node.dir,
+        // What is about to expire must not become permanent.
         ttl: node
-            .ttl
-            .and_then(|ttl| u64::try_from(ttl).ok())
-            .filter(|ttl| *ttl > 0),
+            .expiration
+            .as_ref()
+            .map(|_| node.ttl.unwrap_or(0).max(1).cast_unsigned()),
         ..SetOptions::default()
     };
     match store
@@ -179,15 +187,20 @@ async fn unleased(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error> {
     }
 }
 
-/// All values below a node, except registrations: those have a time to live.
-fn collect(mut node: Node, services: &str, found: &mut BTreeMap<String, Node>) {
+/// All values below a node, except registrations: those have a time to live. Directories come after their children.
+fn collect(mut node: Node, services: &str, found: &mut OwnKeys) {
     let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
+    let before = found.v2.len();
     for child in std::mem::take(&mut node.nodes) {
         collect(child, services, found);
     }
-    let is_registration = is_service && node.expiration.is_some();
-    if node.value.is_some() && !node.dir && !is_registration {
-        found.insert(node.key.clone(), node);
+    let expires = node.expiration.is_some();
+    if node.dir {
+        found
+            .directories
+            .extend((expires && found.v2.len() > before).then_some(node));
+    } else if node.value.is_some() && !(is_service && expires) {
+        found.v2.insert(node.key.clone(), node);
     }
 }
 
@@ -213,10 +226,10 @@ mod tests {
             ],
             ..Node::default()
         };
-        let mut found = BTreeMap::new();
+        let mut found = OwnKeys::default();
         collect(root, "/services", &mut found);
         assert_eq!(
-            found.into_keys().collect::<Vec<_>>(),
+            found.v2.into_keys().collect::<Vec<_>>(),
             ["/a", "/services/static/80-tcp", "/services2/b"]
         );
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::{Image, Pin, Request, Rule, Tie};
+use berth_scheduler::{Image, Pin, Request, Rule, Tie, meets_constraints};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::CreateRequest;
 use serde_json::Value;
@@ -119,7 +119,8 @@ impl Router {
             .keys()
             .chain([&config.network_mode]);
         let is_bound_here = path_of_host(config).is_some() && request.constraints.iter().all(Rule::is_soft)
-            || self.named_host(request).as_ref() == Some(&self.identity.id);
+            || address_of_host(config)
+                .is_some_and(|address| self.owner_of(&address.to_string()) == self.identity.id);
         for name in networks.filter(|name| is_user_network(name)) {
             pinned
                 .empty_twins
@@ -133,8 +134,7 @@ impl Router {
                 .get_or_insert_with(|| format!("volume {name}"));
         }
         if let Some(address) = address_of_host(config).map(|address| address.to_string()) {
-            let owner = self.hosts().into_iter().find(|host| host.address == address);
-            let owner = owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone());
+            let owner = self.owner_of(&address);
             request
                 .requirements
                 .bound
@@ -164,6 +164,12 @@ impl Router {
             );
         }
         Ok(pinned)
+    }
+
+    /// The host that advertises an address, or else this one.
+    fn owner_of(&self, address: &str) -> String {
+        let owner = self.hosts().into_iter().find(|host| host.address == address);
+        owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone())
     }
 
     /// Returns the id of an empty twin on this host that was passed over.
@@ -197,6 +203,7 @@ impl Router {
         if network["Name"] == name
             && !(is_own && is_bound_here)
             && let Some(twin) = self.twin_in_use(&host, &network).await
+            && meets_constraints(&self.store.snapshot(), &twin.0, request)
         {
             empty_twin = network["Id"].as_str().filter(|_| is_own).map(str::to_owned);
             (host, network) = twin;

@@ -296,7 +296,7 @@ impl Router {
     }
 
     /// The host that a request demands by its name or id.
-    pub(super) fn named_host(&self, request: &Request) -> Option<String> {
+    fn named_host(&self, request: &Request) -> Option<String> {
         let wanted = request
             .constraints
             .iter()

@@ -20,9 +20,10 @@ mod reach;
 mod undo;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_exec::{Attach, ExecError, Exit, Launcher, Users};
@@ -74,6 +75,8 @@ pub(crate) struct Actions {
 pub(crate) struct Shared {
     pub(crate) launcher: Launcher,
     pub(crate) gate: Option<Arc<dyn StartGate>>,
+    /// The containers that were started with a deadline.
+    pub(crate) with_deadline: Mutex<BTreeSet<String>>,
     pub(crate) images: ImageStore,
     /// Those of containers that have users of their own.
     pub(crate) users: Option<Users>,

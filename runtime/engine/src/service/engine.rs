@@ -271,6 +271,7 @@ fn prepare(
     let (launcher, adopted, claims) = open_launcher(config, taken, inputs.clone())?;
     let actions = Actions {
         shared: Arc::new(Shared {
+            with_deadline: std::sync::Mutex::default(),
             launcher,
             gate: config.gate.clone(),
             images,

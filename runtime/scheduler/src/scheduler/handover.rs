@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::moves::MAX_MOVES;
+use super::moves::{MAX_MOVES, NO_POLICY};
 use super::round::Round;
 use crate::choice::Check;
 use crate::documents::{Order, Plan, RunState};
@@ -14,6 +14,7 @@ use crate::state::Stored;
 /// Why a group stays on a drained host.
 const STOPPED: &str = "it does not run";
 const STARTED_LATER: &str = "it was started after the drain; repeat berth drain to move it";
+const WAS_SILENT: &str = "its host was silent; repeat berth drain to move it";
 
 impl<'a> Round<'a, '_> {
     /// Moves a group from a host that is there: to the host that an order names, or away from a drained one.
@@ -96,14 +97,16 @@ impl<'a> Round<'a, '_> {
             return Some(STOPPED.to_owned());
         }
         // `drain` has reported that it stays, and a move would lose its files.
-        let plan = group
-            .first()
-            .container
-            .plan
-            .as_ref()
-            .filter(|plan| plan.index > since);
-        if plan.is_some_and(|plan| [STOPPED, STARTED_LATER].contains(&plan.stays.as_str())) {
+        let plan = group.first().container.plan.as_ref();
+        let stays = plan
+            .filter(|plan| plan.index > since)
+            .map(|plan| plan.stays.as_str());
+        if matches!(stays, Some(STOPPED | STARTED_LATER)) {
             return Some(STARTED_LATER.to_owned());
+        }
+        // A host has its lease back before it reports that the container has ended meanwhile.
+        if stays == Some(WAS_SILENT) || plan.is_some_and(|plan| plan.waits.ends_with(NO_POLICY)) {
+            return Some(WAS_SILENT.to_owned());
         }
         // Moving the next replica as well could take the whole service down.
         self.troubled.iter().find_map(|other| {

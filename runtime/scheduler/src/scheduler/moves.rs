@@ -20,6 +20,8 @@ use crate::writes::Writes;
 
 /// Containers of one transaction. The store takes 100 conditions and writes; a container needs eight at most.
 pub(super) const MAX_MOVES: usize = 12;
+/// Why a running container waits for its lost host.
+pub(super) const NO_POLICY: &str = "no restart policy";
 /// Milliseconds after which a host tries again that could not make a container, where no other one fits.
 const RETRY: u64 = 5_000;
 
@@ -110,12 +112,7 @@ impl<'a> Round<'a, '_> {
             }
             let why = bound.unwrap_or_else(|| {
                 let runs = group.members.iter().any(Member::runs);
-                if runs {
-                    "no restart policy"
-                } else {
-                    "it does not run"
-                }
-                .to_owned()
+                if runs { NO_POLICY } else { "it does not run" }.to_owned()
             });
             return self.wait(group, &format!("waits for host {name}: {why}"));
         }

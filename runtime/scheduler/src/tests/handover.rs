@@ -136,7 +136,16 @@ fn a_container_that_is_removed_during_its_move_stays_removed() {
     cluster.run(&on("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
-    assert!(cluster.write(&retire("web", &cluster.state.containers["web"], false)));
+    assert!(cluster.write(&retire("web", &cluster.state.containers["web"], true)));
+    assert_eq!(
+        cluster
+            .state
+            .evictions
+            .values()
+            .filter(|eviction| eviction.with_volumes)
+            .count(),
+        2
+    );
     cluster.stalled.clear();
     cluster.wait(0);
     assert!(
@@ -241,4 +250,23 @@ fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain(
     assert!(cluster.row("web").stays.contains("started after the drain"));
     drain(&mut cluster);
     assert_eq!(cluster.running("web"), ["b"]);
+}
+
+#[test]
+fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut job = on("job", "a");
+    job.reschedule = crate::Reschedule::ByPolicy;
+    cluster.run(&job);
+    cluster.observed("a", "job").restarts = false;
+    cluster.wait(0);
+    cluster.lose(&["a"]);
+    drain(&mut cluster);
+    assert!(cluster.row("job").waits.contains("no restart policy"));
+    cluster.revive("a");
+    cluster.wait(5_000);
+    assert_eq!(cluster.running("job"), ["a"]);
+    assert!(cluster.row("job").stays.contains("was silent"));
+    drain(&mut cluster);
+    assert_eq!(cluster.running("job"), ["b"]);
 }

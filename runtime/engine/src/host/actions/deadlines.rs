@@ -1,7 +1,7 @@
 //! Containers that must never run twice: the keeper kills each at its deadline, which the gate postpones.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_exec::keeper::since_boot;
@@ -20,6 +20,14 @@ impl Actions {
                     .to_owned(),
                 kind: LaunchFailureKind::Host,
             });
+        }
+        if deadline.is_some() {
+            let mut started = self
+                .shared
+                .with_deadline
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            started.insert(id.to_owned());
         }
         Ok(deadline)
     }
@@ -47,6 +55,8 @@ async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<St
         let present = deadlines.borrow_and_update().clone();
         let lifted = std::mem::replace(&mut before, present.clone()).into_keys();
         let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
+        // One that has started since the last renewal was in no list yet.
+        changes.extend(without_deadline(&shared).into_iter().map(|id| (id, None)));
         changes.extend(present.into_iter().map(|(id, deadline)| (id, Some(deadline))));
         let telling = tokio::task::spawn_blocking(move || {
             for (id, deadline) in changes {
@@ -57,4 +67,26 @@ async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<St
         });
         drop(telling.await);
     }
+}
+
+/// The containers that have started with a deadline, and no longer have one. Each is returned once.
+fn without_deadline(shared: &Shared) -> Vec<String> {
+    let started = shared
+        .with_deadline
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone();
+    let is_lifted = |id: &String| {
+        shared
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.deadline(id).is_none())
+    };
+    let lifted: Vec<String> = started.into_iter().filter(is_lifted).collect();
+    let mut started = shared
+        .with_deadline
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    started.retain(|id| !lifted.contains(id));
+    lifted
 }
