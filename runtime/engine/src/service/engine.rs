@@ -261,19 +261,18 @@ fn prepare(
     inputs: mpsc::WeakSender<Input>,
 ) -> Result<Prepared, EngineError> {
     let taken = Taken::take(config)?;
-    let subnet = taken.subnet;
+    let (subnet, starts) = (taken.subnet, Arc::new(Starts::default()));
     load_profile();
     let (facts, users) = users::look_at_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
-    let starts = Arc::new(Starts::default());
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
     let volumes = Volumes::open(&config.data_dir.join("volumes"))?.owned_by(config.users.map(IdMap::root));
     let (launcher, adopted, claims) = open_launcher(config, taken, inputs.clone())?;
     let actions = Actions {
         shared: Arc::new(Shared {
-            with_deadline: std::sync::Mutex::default(),
             launcher,
             gate: config.gate.clone(),
+            with_deadline: std::sync::Mutex::default(),
             images,
             users,
             volumes,
