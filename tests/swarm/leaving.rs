@@ -268,10 +268,12 @@ fn a_directory_keeps_its_time_to_live_in_a_join() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
     let line = hosts.berth(0, &["up"]).ok().to_owned();
-    for directory in ["/session", "/session/inner"] {
+    put(&hosts, 0, "both/first", "a");
+    for directory in ["/session", "/session/inner", "/both"] {
         hosts.berth(1, &["mkdir", directory, "--ttl", "600"]).ok();
     }
     put(&hosts, 1, "session/inner/owner", "b");
+    put(&hosts, 1, "both/second", "b");
     hosts
         .berth(
             1,
@@ -292,4 +294,6 @@ fn a_directory_keeps_its_time_to_live_in_a_join() {
         "{session}"
     );
     assert_eq!(inner["nodes"][0]["value"], "b");
+    let second = keys(&hosts, 0, "GET", "/v2/keys/both/second", "").unwrap();
+    assert!(second["node"]["ttl"].is_u64(), "{second}");
 }

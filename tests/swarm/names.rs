@@ -334,6 +334,17 @@ fn an_empty_twin_of_its_network_does_not_split_a_project() {
     }
     let elsewhere = "run --rm --network shop -e constraint:node==host2 app true";
     door(&hosts, 2).ok(&elsewhere.split(' ').collect::<Vec<_>>());
+    hosts.docker(2)[0].ok(&["volume", "create", "external"]);
+    door(&hosts, 2).ok(&[
+        "run",
+        "--rm",
+        "--network",
+        "shop",
+        "-v",
+        "external:/data",
+        "app",
+        "true",
+    ]);
     // With a volume, host2 has a project of its own.
     create(2, "volume", "shop_data");
     sleeper(&door(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();

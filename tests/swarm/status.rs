@@ -38,6 +38,7 @@ fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
     until("its registration", PATIENCE, || {
         registered(&hosts, 0, "web").pop()
     });
+    crate::expect_why(&hosts, 0, "web.host2", "found at");
     hosts.berth(0, &["cluster-health"]).ok();
     // Its kernel still accepts connections.
     hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);

@@ -66,12 +66,18 @@ async fn gather(
     args: &WhyArgs,
     placed: Option<&PlacementRow>,
 ) -> Result<Evidence, Failure> {
+    let (container, silent_hosts) = tokio::join!(
+        engine::ask(global, &args.service, placed.is_some()),
+        engine::silent_hosts(global)
+    );
+    // The cluster socket knows more names of a container, as NAME.HOST.
+    let is_found = |instance: &InstanceDocument| matches!(&container, engine::Search::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
     let all = list(store, &format!("{prefix}/{INSTANCES}")).await?;
     let told: Vec<InstanceDocument> = all.iter().filter_map(document).collect();
     let instances: Vec<InstanceDocument> = told
         .into_iter()
-        .filter(|instance| explain::concerns(instance, &args.service))
+        .filter(|instance| explain::concerns(instance, &args.service) || is_found(instance))
         .collect();
     let leads = leads(&instances);
     let mut services: BTreeSet<&str> = instances
@@ -88,10 +94,6 @@ async fn gather(
         changes.extend(lists.flatten());
     }
     changes.sort_by(|one, other| other.time.cmp(&one.time));
-    let (container, silent_hosts) = tokio::join!(
-        engine::ask(global, &args.service, placed.is_some()),
-        engine::silent_hosts(global)
-    );
     Ok(Evidence {
         container,
         silent_hosts,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use berth_etcd3::kv::{
     Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -22,12 +23,20 @@ const CONCURRENT_WRITES: usize = 16;
 const TAKEN: [u16; 3] = [102, 104, 105];
 const COPYING: &str = "writing this host's keys to the cluster's store";
 
+/// A key or a directory of v2.
+#[derive(Debug)]
+struct Entry {
+    node: Node,
+    /// When it expires, by itself or with a directory above it.
+    deadline: Option<Instant>,
+}
+
 /// What users have written. Engines register their containers again, and the holder of a v3 lease writes its keys again.
 #[derive(Debug, Default)]
 pub(super) struct OwnKeys {
-    v2: BTreeMap<String, Node>,
+    v2: BTreeMap<String, Entry>,
     /// Directories of v2 with a time to live, parents first. The others come with their keys.
-    directories: Vec<Node>,
+    directories: Vec<Entry>,
     v3: Vec<KeyValue>,
 }
 
@@ -54,7 +63,7 @@ impl OwnKeys {
         let root = store.get("/", options).await;
         let root = root
             .map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
-        collect(root.event.node, services, &mut keys);
+        collect(root.event.node, services, None, &mut keys);
         keys.directories.reverse();
         keys.v3 = unleased(store).await.map_err(|error| {
             ClusterError::bad_request(format!(
@@ -84,10 +93,21 @@ impl OwnKeys {
 
     /// Writes those that the store does not have.
     pub(super) async fn copy_to(self, store: &EtcdClient) -> Result<(), ClusterError> {
+        let mut taken = Vec::new();
         for directory in self.directories {
-            copy_v2(store.clone(), directory).await?;
+            let key = directory.node.key.clone();
+            if !copy_v2(store.clone(), directory, false).await? {
+                taken.push(key);
+            }
         }
-        at_once(self.v2.into_values().map(|node| copy_v2(store.clone(), node))).await?;
+        let copy = |entry: Entry| {
+            let needs_ttl = taken
+                .iter()
+                .any(|key| Path::new(&entry.node.key).starts_with(key));
+            let copied = copy_v2(store.clone(), entry, needs_ttl);
+            async { copied.await.map(drop) }
+        };
+        at_once(self.v2.into_values().map(copy)).await?;
         at_once(self.v3.into_iter().map(|pair| copy_v3(store.clone(), pair))).await
     }
 }
@@ -107,26 +127,40 @@ where
     }
 }
 
-async fn copy_v2(store: EtcdClient, node: Node) -> Result<(), ClusterError> {
+/// False if the entry has expired, or its key is taken. `needs_ttl`: it does not expire with a directory of the cluster's store.
+async fn copy_v2(
+    store: EtcdClient,
+    Entry { node, deadline }: Entry,
+    needs_ttl: bool,
+) -> Result<bool, ClusterError> {
+    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    if left == Some(Duration::ZERO) {
+        return Ok(false);
+    }
+    // A client may refresh the directory, so below one that was copied an entry keeps its own time to live.
+    let own = node
+        .ttl
+        .filter(|_| !needs_ttl)
+        .map(|ttl| ttl.max(1).cast_unsigned());
+    let inherited = left.filter(|_| needs_ttl).map(|left| left.as_secs() + 1);
     let options = SetOptions {
         prev_exist: Some(false),
         dir: node.dir,
-        // What is about to expire must not become permanent.
-        ttl: node
-            .expiration
-            .as_ref()
-            .map(|_| node.ttl.unwrap_or(0).max(1).cast_unsigned()),
+        // A directory outlasts the last write below it, which would create it again without a time to live.
+        ttl: own.or(inherited).map(|ttl| ttl + u64::from(node.dir)),
         ..SetOptions::default()
     };
     match store
         .set(&node.key, &node.value.unwrap_or_default(), &options)
         .await
     {
-        Ok(_) => {}
-        Err(error) if error.store_code().is_some_and(|code| TAKEN.contains(&code)) => warn_taken(&node.key),
-        Err(error) => return Err(ClusterError::internal(COPYING, &error)),
+        Ok(_) => Ok(true),
+        Err(error) if error.store_code().is_some_and(|code| TAKEN.contains(&code)) => {
+            warn_taken(&node.key);
+            Ok(false)
+        }
+        Err(error) => Err(ClusterError::internal(COPYING, &error)),
     }
-    Ok(())
 }
 
 async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> {
@@ -188,19 +222,21 @@ async fn unleased(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error> {
 }
 
 /// All values below a node, except registrations: those have a time to live. Directories come after their children.
-fn collect(mut node: Node, services: &str, found: &mut OwnKeys) {
+fn collect(mut node: Node, services: &str, inherited: Option<Instant>, found: &mut OwnKeys) {
     let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
-    let before = found.v2.len();
+    let (expires, before) = (node.expiration.is_some(), found.v2.len());
+    let ttl = Duration::from_secs(node.ttl.unwrap_or(0).max(0).cast_unsigned());
+    let own = Instant::now().checked_add(ttl).filter(|_| expires);
+    let deadline = own.into_iter().chain(inherited).min();
     for child in std::mem::take(&mut node.nodes) {
-        collect(child, services, found);
+        collect(child, services, deadline, found);
     }
-    let expires = node.expiration.is_some();
     if node.dir {
-        found
-            .directories
-            .extend((expires && found.v2.len() > before).then_some(node));
+        if expires && found.v2.len() > before {
+            found.directories.push(Entry { node, deadline });
+        }
     } else if node.value.is_some() && !(is_service && expires) {
-        found.v2.insert(node.key.clone(), node);
+        found.v2.insert(node.key.clone(), Entry { node, deadline });
     }
 }
 
@@ -227,7 +263,7 @@ mod tests {
             ..Node::default()
         };
         let mut found = OwnKeys::default();
-        collect(root, "/services", &mut found);
+        collect(root, "/services", None, &mut found);
         assert_eq!(
             found.v2.into_keys().collect::<Vec<_>>(),
             ["/a", "/services/static/80-tcp", "/services2/b"]

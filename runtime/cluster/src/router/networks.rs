@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_wire::cluster::Inventory;
+use berth_wire::cluster::{Availability, Inventory};
 use serde_json::Value;
 
 use super::head::Head;
@@ -76,7 +76,8 @@ impl Router {
                 .get(other)
                 .into_iter()
                 .flat_map(|status| status.inventory.networks.values());
-            other != host && view.is_ready(other) && networks.any(|known| known == name)
+            let is_active = view.is_ready(other) && view.availability(other) == Availability::Active;
+            other != host && is_active && networks.any(|known| known == name)
         };
         if !view.hosts.keys().any(has_twin) {
             return None;

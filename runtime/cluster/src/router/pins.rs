@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::{Image, Pin, Request, Rule, Tie, meets_constraints};
+use berth_scheduler::{Image, Pin, Request, Tie, meets_constraints};
 use berth_wire::cluster::Inventory;
-use berth_wire::docker::CreateRequest;
+use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::Value;
 
 use super::request::{address_of_host, path_of_host, volumes};
@@ -118,9 +118,7 @@ impl Router {
             .endpoints_config
             .keys()
             .chain([&config.network_mode]);
-        let is_bound_here = path_of_host(config).is_some() && request.constraints.iter().all(Rule::is_soft)
-            || address_of_host(config)
-                .is_some_and(|address| self.owner_of(&address.to_string()) == self.identity.id);
+        let is_bound_here = self.is_bound_here(request, config).await?;
         for name in networks.filter(|name| is_user_network(name)) {
             pinned
                 .empty_twins
@@ -164,6 +162,21 @@ impl Router {
             );
         }
         Ok(pinned)
+    }
+
+    /// Whether a request needs a path, an address, a volume or a container of this host.
+    async fn is_bound_here(&self, request: &Request, config: &HostConfig) -> Result<bool, ClusterError> {
+        let own = &self.identity.id;
+        for name in volumes(config) {
+            if self.has_volume(name).await? {
+                return Ok(true);
+            }
+        }
+        Ok(
+            path_of_host(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
+                || address_of_host(config).is_some_and(|address| self.owner_of(&address.to_string()) == *own)
+                || request.pins.iter().any(|pin| pin.hosts.contains(own)),
+        )
     }
 
     /// The host that advertises an address, or else this one.

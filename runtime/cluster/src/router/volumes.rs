@@ -109,7 +109,7 @@ impl Router {
         is_other.then_some(host)
     }
 
-    async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {
+    pub(super) async fn has_volume(&self, name: &str) -> Result<bool, ClusterError> {
         Ok(self.engines.local().volume(name).await?.is_some())
     }
 

@@ -105,7 +105,9 @@ impl<'a> Round<'a, '_> {
             return Some(STARTED_LATER.to_owned());
         }
         // A host has its lease back before it reports that the container has ended meanwhile.
-        if stays == Some(WAS_SILENT) || plan.is_some_and(|plan| plan.waits.ends_with(NO_POLICY)) {
+        let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(NO_POLICY));
+        let is_away = !self.state.is_ready(group.home()) && !group.fails_over();
+        if stays == Some(WAS_SILENT) || was_lost || is_away {
             return Some(WAS_SILENT.to_owned());
         }
         // Moving the next replica as well could take the whole service down.

@@ -254,19 +254,21 @@ fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain(
 
 #[test]
 fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
-    let mut cluster = Cluster::of(&["a", "b"]);
-    let mut job = on("job", "a");
-    job.reschedule = crate::Reschedule::ByPolicy;
-    cluster.run(&job);
-    cluster.observed("a", "job").restarts = false;
-    cluster.wait(0);
-    cluster.lose(&["a"]);
-    drain(&mut cluster);
-    assert!(cluster.row("job").waits.contains("no restart policy"));
-    cluster.revive("a");
-    cluster.wait(5_000);
-    assert_eq!(cluster.running("job"), ["a"]);
-    assert!(cluster.row("job").stays.contains("was silent"));
-    drain(&mut cluster);
-    assert_eq!(cluster.running("job"), ["b"]);
+    for lease in [None, Some(crate::AWAY)] {
+        let mut cluster = Cluster::of(&["a", "b"]);
+        let mut job = on("job", "a");
+        job.reschedule = crate::Reschedule::ByPolicy;
+        cluster.run(&job);
+        cluster.observed("a", "job").restarts = false;
+        cluster.wait(0);
+        cluster.put(&crate::keys::of("leases", "a"), lease);
+        cluster.wait(1_000);
+        drain(&mut cluster);
+        cluster.revive("a");
+        cluster.wait(5_000);
+        assert_eq!(cluster.running("job"), ["a"]);
+        assert!(cluster.row("job").stays.contains("was silent"));
+        drain(&mut cluster);
+        assert_eq!(cluster.running("job"), ["b"]);
+    }
 }
