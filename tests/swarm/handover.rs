@@ -3,6 +3,8 @@
 use std::net::TcpListener;
 
 use berth_harness::{Hosts, until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::{PATIENCE, at_cluster, cluster, door, expect_why, host_of, only_on, running_on, sleeper};
 
@@ -186,4 +188,34 @@ fn a_group_that_waits_for_a_health_check_is_shown_on_its_new_host_which_cannot_l
     until("the start of web", PATIENCE, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
+}
+
+#[test]
+fn a_job_that_ended_while_berth_was_stopped_stays_on_its_drained_host() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    let job = "trap 'exit 0' USR1; echo ready; sleep 10000 & wait";
+    only_on(&hosts, 1, || {
+        docker.ok(&[
+            "run",
+            "-d",
+            "--name=job",
+            "--restart=on-failure",
+            "app",
+            "sh",
+            "-c",
+            job,
+        ])
+    });
+    until("its trap", PATIENCE, || {
+        (docker.ok(&["logs", "job"]) == "ready").then_some(())
+    });
+    let pid = docker.ok(&["inspect", "-f", "{{.State.Pid}}", "job"]);
+    assert!(hosts.process(1).stop().success());
+    kill(Pid::from_raw(pid.parse().unwrap()), Signal::SIGUSR1).unwrap();
+    docker.ok(&["node", "update", "--availability", "drain", "host1"]);
+    hosts.begin(1, "host1");
+    expect_why(&hosts, 0, "job", "it stays: it does not run");
+    assert_eq!(docker.ok(&["logs", "job"]), "ready");
+    assert_eq!(host_of(&docker, "job"), 1);
 }

@@ -110,6 +110,9 @@ impl World {
                 if let Some(process) = &mut self.hosts[host].process {
                     process.lease_clock.release(id);
                 }
+                if let Some(instance) = self.hosts[host].local.instances.get_mut(id) {
+                    instance.stopped_for = container.placement.as_ref().map(|placement| placement.index);
+                }
                 self.stop(host, id);
                 true
             }
@@ -185,6 +188,7 @@ impl World {
             request: Arc::clone(&request.value),
             observed: Some(observed),
             staged: container.is_handing_over().then_some(placement.index),
+            stopped_for: None,
         };
         self.judge(self.check_create(host, id, &request.name));
         self.hosts[host].local.instances.insert(id.to_owned(), instance);

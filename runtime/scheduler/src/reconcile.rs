@@ -38,6 +38,8 @@ pub struct Instance {
     /// The index of the placement of a planned move that has not taken effect. Until it is started, the instance needs no
     /// eviction to be removed.
     pub staged: Option<u64>,
+    /// The index of the placement of the last planned move that has begun to stop it.
+    pub stopped_for: Option<u64>,
 }
 
 impl Instance {
@@ -97,7 +99,7 @@ pub enum Step {
     Create,
     /// Start it.
     Start,
-    /// Stop it, and keep it.
+    /// Set [`Instance::stopped_for`], stop it, and keep it.
     Stop,
     /// Send this to the store once the container is not registered by this host.
     Release(Transaction),

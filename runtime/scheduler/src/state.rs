@@ -222,6 +222,16 @@ impl Container {
     pub(crate) fn planned(&self) -> Plan {
         self.plan.as_deref().cloned().unwrap_or_default()
     }
+
+    /// Its plan after a planned move that was aborted.
+    pub(crate) fn aborted_plan(&self, reason: String) -> Plan {
+        Plan {
+            reasons: vec![reason],
+            from: String::new(),
+            handover: Vec::new(),
+            ..self.planned()
+        }
+    }
 }
 
 /// The hosts and containers of a cluster.

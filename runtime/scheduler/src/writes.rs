@@ -3,7 +3,7 @@
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Order, Placement, Report, Request, Upload};
+use crate::documents::{Eviction, Order, Placement, Plan, Report, Request, Upload};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -124,6 +124,17 @@ impl Writes {
             Some(placement) => self.evict_as(id, placement, eviction),
             None => self,
         }
+    }
+
+    /// Aborts a planned move: the container is placed where its old instance is.
+    pub(crate) fn place_back(&mut self, id: &str, container: &Container, plan: &Plan) -> &mut Self {
+        let Some(report) = &container.report else {
+            return self;
+        };
+        self.if_unchanged(id, container)
+            .if_still(keys::container(id, "handover"), container.handover.as_ref())
+            .set(keys::container(id, "plan"), plan)
+            .set(keys::container(id, "place"), &report.placement)
     }
 
     /// Deletes the progress of a planned move, if there is any.

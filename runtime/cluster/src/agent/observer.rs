@@ -248,6 +248,7 @@ impl Observer {
         let instance = Instance {
             generation: record.generation,
             staged: record.staged,
+            stopped_for: record.stopped_for,
             request: record.request,
             uploads: record.uploads,
             observed,

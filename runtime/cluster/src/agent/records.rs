@@ -38,6 +38,9 @@ pub(crate) struct Record {
     /// See [`berth_scheduler::Instance::staged`].
     #[serde(default)]
     pub(crate) staged: Option<u64>,
+    /// See [`berth_scheduler::Instance::stopped_for`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stopped_for: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -124,6 +127,7 @@ impl Records {
             staged: placement
                 .filter(|_| container.is_handing_over())
                 .map(|placement| placement.index),
+            stopped_for: None,
             request,
         };
         self.save(id, record).await
@@ -140,6 +144,19 @@ impl Records {
             },
         )
         .await
+    }
+
+    /// A planned move is about to stop a container. A host whose disk is full can be drained too.
+    pub(super) async fn mark_stopped(&self, id: &str, placement: u64) {
+        let record = self.all().get_mut(id).map(|record| {
+            record.stopped_for = Some(placement);
+            record.clone()
+        });
+        if let Some(record) = record
+            && let Err(error) = self.save(id, record).await
+        {
+            tracing::warn!(reason = %error, "the record of a container is out of date");
+        }
     }
 
     async fn save(&self, id: &str, record: Record) -> Result<(), ClusterError> {

@@ -5,6 +5,7 @@
 //!   old host                 └─► stop ─► "stopped" ─┘
 //!
 //!   a failure on the new host ─► it removes all new instances ─► "failed" ─► placed back ─► the old host starts its own again
+//!   a container has ended before the move stopped any ─► the old host places it back, so that it does not run again
 //! ```
 //!
 //! The containers of a group take each of these steps together.
@@ -25,6 +26,20 @@ impl Agent<'_> {
         writes
     }
 
+    /// Takes back a container that has ended. The scheduler then aborts the move of the rest of its group.
+    fn keep_ended(&self, id: &str, container: &Container, instance: &Instance) -> Option<Step> {
+        let report = Report {
+            observed: instance.observed.clone(),
+            ..Report::clone(container.report.as_ref()?)
+        };
+        let plan = container.aborted_plan("its move was aborted: it had ended".to_owned());
+        let mut writes = self.writes();
+        writes
+            .place_back(id, container, &plan)
+            .set(keys::container(id, "report"), &report);
+        Some(Step::Write(writes.done()))
+    }
+
     /// On the old host.
     pub(super) fn hand_over(
         &self,
@@ -37,6 +52,18 @@ impl Agent<'_> {
         let instance = local.instances.get(id);
         if instance.is_some_and(|instance| instance.observed.is_none()) {
             return Some(self.forget(id, container));
+        }
+        // The move was planned from a report, which is old if this host was away or cut off.
+        let has_ended = |(id, other): (&str, &Container)| {
+            other.run_state() == RunState::Running
+                && local.instances.get(id).and_then(Instance::run_state) == Some(RunState::Ended)
+        };
+        let is_stopping = |(id, other): (&str, &Container)| {
+            let stopped_for = local.instances.get(id).and_then(|instance| instance.stopped_for);
+            other.is_old_stopped() || stopped_for == other.placement.as_ref().map(|placement| placement.index)
+        };
+        if state.moving_with(container).any(has_ended) && !state.moving_with(container).any(is_stopping) {
+            return self.keep_ended(id, container, instance.filter(|_| has_ended((id, container)))?);
         }
         let is_created = |(_, other): (&str, &Container)| {
             other.host() == container.host()

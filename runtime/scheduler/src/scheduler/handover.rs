@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::moves::{MAX_MOVES, NO_POLICY};
 use super::round::Round;
 use crate::choice::Check;
-use crate::documents::{Order, Plan, RunState};
+use crate::documents::{Order, RunState};
 use crate::group::{Group, Member};
 use crate::keys;
 use crate::state::Stored;
@@ -104,7 +104,7 @@ impl<'a> Round<'a, '_> {
         if matches!(stays, Some(STOPPED | STARTED_LATER)) {
             return Some(STARTED_LATER.to_owned());
         }
-        // A host has its lease back before it reports that the container has ended meanwhile.
+        // The same holds for a container that waited for its host.
         let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(NO_POLICY));
         let is_away = !self.state.is_ready(group.home()) && !group.fails_over();
         if stays == Some(WAS_SILENT) || was_lost || is_away {
@@ -142,38 +142,16 @@ impl<'a> Round<'a, '_> {
             .collect();
         for members in aborted.chunks(MAX_MOVES) {
             let mut writes = self.writes();
-            for (
-                Member {
-                    id,
-                    container,
-                    placement,
-                    ..
-                },
-                reason,
-            ) in members
-            {
-                let Some(report) = &container.report else { continue };
-                let target = &placement.host;
-                let mut plan = Plan {
-                    reasons: vec![format!(
-                        "its move to {} was aborted: {reason}",
-                        state.host_name(target)
-                    )],
-                    from: String::new(),
-                    handover: Vec::new(),
-                    ..container.planned()
-                };
+            for (member, reason) in members {
+                let (id, container, target) = (member.id, member.container, &member.placement.host);
+                let name = state.host_name(target);
+                let mut plan = container.aborted_plan(format!("its move to {name} was aborted: {reason}"));
                 if container.failed().is_some() {
                     plan.failed.insert(target.clone(), reason.clone());
                 } else if state.is_lost(target) {
                     writes.if_gone(target).evict_staged(id, container);
                 }
-                writes
-                    .if_unchanged(id, container)
-                    .if_still(keys::container(id, "handover"), container.handover.as_ref());
-                writes
-                    .set(keys::container(id, "plan"), &plan)
-                    .set(keys::container(id, "place"), &report.placement);
+                writes.place_back(id, container, &plan);
             }
             self.send(&mut writes);
         }

@@ -258,6 +258,9 @@ impl Cluster {
             };
             return drop(self.local(host).failures.insert(id.to_owned(), failure));
         }
+        if !starts {
+            self.local(host).instances.get_mut(id).unwrap().stopped_for = Some(placement);
+        }
         let health = if starts {
             self.first_health
         } else {
@@ -322,6 +325,7 @@ impl Cluster {
             request: Arc::clone(&request.value),
             observed: Some(observed),
             staged: container.is_handing_over().then_some(placement.index),
+            stopped_for: None,
         };
         local.instances.insert(id.to_owned(), instance);
     }

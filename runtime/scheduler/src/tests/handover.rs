@@ -272,3 +272,40 @@ fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
         assert_eq!(cluster.running("job"), ["b"]);
     }
 }
+
+#[test]
+fn a_container_that_has_ended_unreported_is_not_run_again_by_a_move() {
+    for has_group in [false, true] {
+        let mut cluster = Cluster::of(&["a", "b"]);
+        cluster.run(&in_network("job", "a"));
+        if has_group {
+            cluster.run(&in_network("web", "a"));
+        }
+        cluster.stalled.insert("a");
+        cluster.observed("a", "job").run_state = RunState::Ended;
+        drain(&mut cluster);
+        cluster.stalled.clear();
+        cluster.wait(1_000);
+        assert!(cluster.running("job").is_empty(), "{:?}", cluster.steps);
+        assert!(cluster.row("job").is_settled);
+        if has_group {
+            assert_eq!(cluster.running("web"), ["b"]);
+        } else {
+            assert_eq!(cluster.steps, ["b Create job", "b Remove job"]);
+        }
+    }
+}
+
+#[test]
+fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("web", "a"));
+    cluster.stalled.insert("a");
+    drain(&mut cluster);
+    cluster.act("a");
+    assert_eq!(cluster.steps, ["b Create web", "a Stop web"]);
+    cluster.locals.get_mut("a").unwrap().completed.clear();
+    cluster.stalled.clear();
+    cluster.wait(0);
+    assert_eq!(cluster.running("web"), ["b"]);
+}
