@@ -273,3 +273,25 @@ fn a_host_that_is_lost_right_after_a_rename_is_listed_with_the_new_name() {
     hosts.process(1).kill();
     assert_eq!(docker.ok(&["ps", "-a", "--format", "{{.Names}}"]), "after");
 }
+
+#[test]
+fn the_store_follows_a_container_that_waits_for_its_restart() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    crate::only_on(&hosts, 1, || {
+        docker.ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"])
+    });
+    // From the fifth restart on it waits for more than a second.
+    until("a long wait", PATIENCE, || {
+        let state = docker.ok(&[
+            "inspect",
+            "-f",
+            "{{.State.Status}} {{ge .RestartCount 5}}",
+            "loop",
+        ]);
+        (state == "restarting true").then_some(())
+    });
+    expect_why(&hosts, 0, "loop", "if its host is lost, it moves");
+    docker.ok(&["kill", "loop"]);
+    expect_why(&hosts, 0, "loop", "only running containers");
+}

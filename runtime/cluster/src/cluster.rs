@@ -206,7 +206,7 @@ impl Cluster {
         self.joined().is_some_and(|joined| joined.agent.is_needed(id))
     }
 
-    /// A client has changed the settings of one of this host's containers.
+    /// The settings or the state of one of this host's containers have changed.
     pub fn changed(&self, id: &str) {
         if let Some(joined) = self.joined() {
             joined.agent.events.of_container(id);

@@ -25,7 +25,7 @@ pub trait StartGate: Debug + Send + Sync {
     /// Whether a container that does not run is needed all the same, so that a prune leaves it: it moves, or waits for its start.
     fn is_needed(&self, id: &str) -> bool;
 
-    /// A client has changed the settings of a container. Not every such change has an event.
+    /// The settings or the state of a container have changed, perhaps without an event.
     fn changed(&self, id: &str);
 
     /// The engine has started it, or will not.

@@ -326,8 +326,16 @@ impl EventLoop {
 
     /// Changes a container in memory only.
     fn note(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
-        if let Some(entry) = self.containers.get_mut(id) {
-            change(Arc::make_mut(&mut entry.container));
+        let Some(entry) = self.containers.get_mut(id) else {
+            return;
+        };
+        let was_restarting = entry.container.run.status == Status::Restarting;
+        change(Arc::make_mut(&mut entry.container));
+        // Docker has no event for the beginning or the end of the wait for a restart.
+        if was_restarting != (entry.container.run.status == Status::Restarting)
+            && let Some(gate) = &self.actions.shared.gate
+        {
+            gate.changed(id);
         }
     }
 
