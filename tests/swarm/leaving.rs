@@ -272,6 +272,7 @@ fn a_directory_keeps_its_time_to_live_in_a_join() {
     for directory in ["/session", "/session/inner", "/both"] {
         hosts.berth(1, &["mkdir", directory, "--ttl", "600"]).ok();
     }
+    hosts.berth(1, &["mkdir", "/longest", "--ttl", "9223372036"]).ok();
     put(&hosts, 1, "session/inner/owner", "b");
     put(&hosts, 1, "both/second", "b");
     hosts

@@ -316,6 +316,12 @@ fn an_empty_twin_of_its_network_does_not_split_a_project() {
     for at in [1, 0, 2] {
         create(at, "network", "shop");
     }
+    for at in [0, 1] {
+        create(at, "network", "twins");
+    }
+    door(&hosts, 2)
+        .run(&["network", "rm", "twins"])
+        .refused("has a network twins");
     sleeper(
         &door(&hosts, 1),
         "api",
@@ -334,17 +340,22 @@ fn an_empty_twin_of_its_network_does_not_split_a_project() {
     }
     let elsewhere = "run --rm --network shop -e constraint:node==host2 app true";
     door(&hosts, 2).ok(&elsewhere.split(' ').collect::<Vec<_>>());
-    hosts.docker(2)[0].ok(&["volume", "create", "external"]);
-    door(&hosts, 2).ok(&[
+    hosts.docker(2)[0].ok(&[
         "run",
         "--rm",
-        "--network",
-        "shop",
-        "-v",
-        "external:/data",
+        "--volume=external:/data",
         "app",
-        "true",
+        "sh",
+        "-c",
+        ": > /data/file",
     ]);
+    let with_data = "run --rm --network shop -v external:/data app cat /data/file";
+    door(&hosts, 2).ok(&with_data.split(' ').collect::<Vec<_>>());
+    // An empty volume keeps no container on its host.
+    create(0, "network", "shop");
+    hosts.docker(0)[0].ok(&["volume", "create", "empty"]);
+    sleeper(&docker, "cache", "--network shop -v empty:/data").ok();
+    assert_eq!(host_of(&docker, "cache"), 1);
     // With a volume, host2 has a project of its own.
     create(2, "volume", "shop_data");
     sleeper(&door(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();

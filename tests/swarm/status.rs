@@ -39,6 +39,8 @@ fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
         registered(&hosts, 0, "web").pop()
     });
     crate::expect_why(&hosts, 0, "web.host2", "found at");
+    let id = hosts.docker(2)[0].ok(&["ps", "-q"]);
+    assert_eq!(hosts.berth(2, &["why", &id[..2]]).code, 1, "too short for an id");
     hosts.berth(0, &["cluster-health"]).ok();
     // Its kernel still accepts connections.
     hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);

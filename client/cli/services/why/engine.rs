@@ -7,6 +7,7 @@ use berth_wire::docker::ContainerInspect;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::explain::SHORTEST_ID;
 use crate::args::Global;
 use crate::docker::containers;
 
@@ -49,6 +50,8 @@ pub(super) async fn ask(global: &Global, name: &str, is_placed: bool) -> Search 
     let own = (!is_placed || cluster.is_none()).then_some(own);
     for client in own.into_iter().chain(cluster) {
         match timeout(PATIENCE, client.inspect(name)).await {
+            // A short name such as `db` may also begin the id of an unrelated container.
+            Ok(Ok(container)) if is_short_id(&container, name) => {}
             Ok(Ok(container)) => return Search::Found(fact(&container)),
             Ok(Err(error)) if error.engine_status().is_none_or(|status| status < 500) => {}
             Ok(Err(_)) | Err(_) => return Search::Incomplete,
@@ -63,6 +66,12 @@ pub(super) async fn silent_hosts(global: &Global) -> Vec<String> {
     let hosts = timeout(PATIENCE, hosts).await.ok().flatten().unwrap_or_default();
     let silent = hosts.into_iter().filter(|row| row.silent.is_some());
     silent.map(|row| row.host.name).collect()
+}
+
+fn is_short_id(container: &ContainerInspect, name: &str) -> bool {
+    name.len() < SHORTEST_ID
+        && container.id.starts_with(name)
+        && container.name.trim_start_matches('/') != name
 }
 
 fn fact(container: &ContainerInspect) -> ContainerFact {

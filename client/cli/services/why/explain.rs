@@ -14,7 +14,7 @@ use berth_discovery::reach::{Leads, why_not};
 const SHOWN_CHANGES: usize = 10;
 
 /// Letters of an id that stand for a container; fewer are more often a name.
-const SHORTEST_ID: usize = 4;
+pub(super) const SHORTEST_ID: usize = 4;
 
 /// What was found out.
 #[derive(Debug, Default)]

@@ -10,6 +10,7 @@ use berth_wire::cluster::{DIRECTORY, Machine};
 use super::{ApiResult, InCluster, parse, respond};
 use crate::error::ClusterError;
 use crate::state::ClusterStore;
+use crate::state::commit::write_error;
 
 fn away(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
@@ -73,13 +74,13 @@ impl ClusterStore {
                 "machine {:?} already exists",
                 machine.name
             ))),
-            Err(error) => Err(away(&error)),
+            Err(error) => Err(write_error(&error)),
         }
     }
 
     async fn remove_machine(&self, name: &str) -> Result<(), ClusterError> {
         match self.client.delete(&key(name)?, &DeleteOptions::default()).await {
-            Err(error) if !error.is_store_refusal() => Err(away(&error)),
+            Err(error) if !error.is_store_refusal() => Err(write_error(&error)),
             Ok(_) | Err(_) => Ok(()),
         }
     }

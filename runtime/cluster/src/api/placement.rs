@@ -17,7 +17,7 @@ use super::{ApiResult, InCluster, parse, respond};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::state::ClusterStore;
-use crate::state::commit::CommitOutcome;
+use crate::state::commit::{CommitOutcome, unconfirmed, write_error};
 use crate::state::view::View;
 
 /// How long a rebalance waits for a connection to a host.
@@ -27,10 +27,8 @@ const TRIES: usize = 5;
 /// Bytes of all labels that operators give a host; every host keeps them in memory.
 const MAX_LABEL_BYTES: usize = 64 << 10;
 
-fn unwritten() -> ClusterError {
-    ClusterError::unavailable(
-        "the cluster's store has not taken the change: berth hosts shows which hosts are silent",
-    )
+fn rejected() -> ClusterError {
+    ClusterError::unavailable("the cluster's store has rejected the change: repeat the command")
 }
 
 /// Whether a constraint can name a label.
@@ -85,10 +83,10 @@ impl ClusterStore {
             match self.write_for_client(&transaction).await {
                 CommitOutcome::Applied => return Ok(()),
                 CommitOutcome::Rejected => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
-                CommitOutcome::Unknown => break,
+                CommitOutcome::Unknown => return Err(unconfirmed()),
             }
         }
-        Err(unwritten())
+        Err(rejected())
     }
 
     /// The view, once it has been read from a majority.
@@ -106,7 +104,7 @@ pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> A
         .client
         .set(&keys::strategy(), &value, &SetOptions::default())
         .await;
-    respond(&written.map(drop).map_err(|_| unwritten())?)
+    respond(&written.map(drop).map_err(|error| write_error(&error))?)
 }
 
 /// All containers of the cluster; or that of a name or an id, and else the last rejection of that name.
@@ -168,6 +166,7 @@ pub(super) async fn order_move(InCluster(joined): InCluster, body: Bytes) -> Api
     let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
     match joined.store.write_for_client(&order(&id, container, &to)).await {
         CommitOutcome::Applied => respond(&()),
-        CommitOutcome::Rejected | CommitOutcome::Unknown => Err(unwritten()),
+        CommitOutcome::Rejected => Err(rejected()),
+        CommitOutcome::Unknown => Err(unconfirmed()),
     }
 }

@@ -23,7 +23,7 @@ use crate::identity::random_id;
 use crate::identity::token::{MAX_ADDRESSES, Token};
 use crate::membership::join::{Admission, Applicant, PORT, address_towards, apply, serve_challenge};
 use crate::membership::roles::StoreRole;
-use crate::state::commit::write_host;
+use crate::state::commit::{write_error, write_host};
 use crate::transport::tls::{PeerTransport, Purpose, fingerprint};
 use berth_scheduler::keys::of as key;
 
@@ -166,7 +166,7 @@ impl Cluster {
             .client
             .set(&key, &secret, &options)
             .await
-            .map_err(away)?;
+            .map_err(|error| write_error(&error))?;
         let own = joined.identity.own();
         let mut addresses = joined.store.view.borrow().members(&own.id);
         if own.is_member {

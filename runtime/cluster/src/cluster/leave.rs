@@ -14,7 +14,7 @@ use super::change::not_joined;
 use super::{Cluster, Joined};
 use crate::error::ClusterError;
 use crate::membership::roles::StoreRole;
-use crate::state::commit::is_conflict;
+use crate::state::commit::{is_conflict, write_error};
 use crate::state::view::Confirmed;
 
 /// For how long a step is retried: long enough for an election.
@@ -55,7 +55,7 @@ impl Cluster {
         super::member::remove_unfinished(&joined, &[host]).await?;
         retry(|| delete_host(&joined.store.client, &host.id, |_| false))
             .await
-            .map_err(failed)?;
+            .map_err(|error| write_error(&error))?;
         tracing::info!(host = host.name, "a host was removed from the cluster");
         Ok(())
     }

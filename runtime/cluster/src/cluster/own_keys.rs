@@ -21,6 +21,8 @@ const PAGE: i64 = 32;
 const CONCURRENT_WRITES: usize = 16;
 /// etcd's error codes for a key whose place is taken: not a file, not a directory, and key exists.
 const TAKEN: [u16; 3] = [102, 104, 105];
+/// The longest time to live that the store accepts.
+const MAX_TTL_SECONDS: u64 = 9_223_372_036;
 const COPYING: &str = "writing this host's keys to the cluster's store";
 
 /// A key or a directory of v2.
@@ -147,7 +149,9 @@ async fn copy_v2(
         prev_exist: Some(false),
         dir: node.dir,
         // A directory outlasts the last write below it, which would create it again without a time to live.
-        ttl: own.or(inherited).map(|ttl| ttl + u64::from(node.dir)),
+        ttl: own
+            .or(inherited)
+            .map(|ttl| (ttl + u64::from(node.dir)).min(MAX_TTL_SECONDS)),
         ..SetOptions::default()
     };
     match store

@@ -114,6 +114,14 @@ impl Router {
                 .any(|(id, known)| id == name || known == name)
         };
         let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
+        if holders.len() > 1 {
+            let view = self.store.snapshot();
+            let hosts: Vec<&str> = holders.iter().map(|(host, _)| view.host_name(host)).collect();
+            return Err(ClusterError::Conflict(format!(
+                "each of {} has a network {name}: remove it by its id, or on the host that you mean",
+                hosts.join(", ")
+            )));
+        }
         match holders.into_iter().next() {
             Some((host, Value::Null)) => Err(ClusterError::unavailable(format!(
                 "network {name} is on {}, which does not answer",

@@ -118,8 +118,9 @@ impl Router {
             .endpoints_config
             .keys()
             .chain([&config.network_mode]);
-        let is_bound_here = self.is_bound_here(request, config).await?;
-        for name in networks.filter(|name| is_user_network(name)) {
+        let networks: Vec<&String> = networks.filter(|name| is_user_network(name)).collect();
+        let is_bound_here = !networks.is_empty() && self.is_bound_here(request, config).await?;
+        for name in networks {
             pinned
                 .empty_twins
                 .extend(self.pin_network(request, name, is_bound_here).await?);
@@ -165,10 +166,14 @@ impl Router {
     }
 
     /// Whether a request needs a path, an address, a volume or a container of this host.
-    async fn is_bound_here(&self, request: &Request, config: &HostConfig) -> Result<bool, ClusterError> {
+    async fn is_bound_here(
+        self: &Arc<Self>,
+        request: &Request,
+        config: &HostConfig,
+    ) -> Result<bool, ClusterError> {
         let own = &self.identity.id;
         for name in volumes(config) {
-            if self.has_volume(name).await? {
+            if self.has_volume(name).await? && self.leads_here(name).await? {
                 return Ok(true);
             }
         }

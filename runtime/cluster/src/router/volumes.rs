@@ -113,6 +113,12 @@ impl Router {
         Ok(self.engines.local().volume(name).await?.is_some())
     }
 
+    /// Whether a container with this volume has to be on this host.
+    pub(super) async fn leads_here(self: &Arc<Self>, name: &str) -> Result<bool, ClusterError> {
+        let location = self.locate_volume(name).await?;
+        Ok(matches!(location, Location::Hosts(holders) if holders[0].0 == self.identity.id))
+    }
+
     /// The host that handles requests about a volume: this one if none has it.
     pub(super) async fn find_volume(self: &Arc<Self>, name: &str) -> Result<String, ClusterError> {
         let Location::Hosts(mut holders) = self.locate_volume(name).await? else {

@@ -9,6 +9,7 @@ use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
 
 use super::ClusterStore;
+use crate::error::ClusterError;
 
 /// How long the view may take to show a write of this host.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,6 +31,23 @@ pub(crate) fn is_conflict(error: &SdkError) -> bool {
         error.store_code(),
         Some(COMPARE_FAILED | KEY_NOT_FOUND | KEY_EXISTS)
     )
+}
+
+/// The error for a client whose write has an unknown outcome. A leader without a majority keeps the write in its log.
+pub(crate) fn unconfirmed() -> ClusterError {
+    ClusterError::unavailable(
+        "the cluster's store has not confirmed the change, which may still take effect when a majority is back: berth hosts \
+         shows which hosts are silent",
+    )
+}
+
+/// The error for a client whose write has failed.
+pub(crate) fn write_error(error: &SdkError) -> ClusterError {
+    if error.is_store_refusal() {
+        ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
+    } else {
+        ClusterError::unavailable(format!("{} ({})", unconfirmed(), error.chain()))
+    }
 }
 
 impl ClusterStore {

@@ -70,12 +70,12 @@ pub(crate) async fn backup(
     let permit = permit.map_err(|_| Refused::Unavailable("two other backups are being taken"))?;
     if !stale && app.handle.admit().is_err() {
         return Err(Refused::Unavailable(
-            "this member has old data, as after a restore of a backup: ask another one; stale=true takes what it has",
+            "this member has old data, as after a restore of a backup: ask another one; stale=true (berth backup --stale) takes what it has",
         ));
     }
     if !stale && !matches!(app.handle.quorum_read().await, Ok(Ok(()))) {
         return Err(Refused::Unavailable(
-            "there is no quorum; stale=true takes what this member has",
+            "there is no quorum; stale=true (berth backup --stale) takes what this member has",
         ));
     }
     let ended = |_| Refused::Unavailable("the member is busy or ends");
