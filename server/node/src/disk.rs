@@ -20,6 +20,7 @@ mod identity;
 mod known_peers;
 mod log;
 mod prepare;
+mod snapshot_database;
 mod snapshot_file;
 mod snapshots;
 mod stats;

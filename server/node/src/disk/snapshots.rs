@@ -4,15 +4,14 @@
 use crate::disk::aside::{Aside, HeldFiles};
 use crate::disk::checksummed_file::{self, ChecksummedFile};
 use crate::disk::error::{DiskError, corrupt, failed};
-use crate::disk::{files, snapshot_file};
+use crate::disk::{files, snapshot_database, snapshot_file};
 use berth_replica::wal::{Generations, Position, SavedSnapshots};
 use berth_replica::{Roster, SnapshotMark};
-use berth_store::{FIRST_LEVEL, Restorer, Store, V3_LEVEL};
+use berth_store::{FIRST_LEVEL, Store, V3_LEVEL};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 /// How a generation is laid out; another number is refused. The state is in a sled database, which members of all versions read.
 const IN_DATABASE: u64 = 1;
@@ -26,23 +25,6 @@ const NAME: &str = "berth-snapshot";
 /// this file.
 const LEVEL: &str = "level";
 const LEVEL_VERSION: u64 = 1;
-
-/// A database that was closed stays locked until sled's own threads have let go of it, which takes its time on a busy machine.
-/// Nobody else opens one. After that time the snapshot counts as not saved.
-const LOCK_TIME: Duration = Duration::from_secs(20);
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
-
-/// sled's cache while a snapshot is written or read front to back: nothing is read twice, so it only has to hold the
-/// pages being filled.
-const CACHE_BYTES: u64 = 8 << 20;
-
-/// What a database takes per byte of its snapshot, and beside that, at most (measured: 1.8 for large snapshots, 2 MiB for small).
-const DATABASE_FACTOR: u64 = 3;
-const DATABASE_BYTES: u64 = 4 << 20;
-
-/// A snapshot up to this size is checked by restoring it. A larger one is compared chunk by chunk: a second copy of the state would
-/// double the member's memory.
-const RESTORED_BYTES: u64 = 8 << 20;
 
 /// sled takes several times the processor time and the disk's time of a plain file, and cannot rest. Beyond this size that holds up
 /// the log for seconds.
@@ -185,35 +167,6 @@ fn database(generation: &Path) -> PathBuf {
     generation.join("image")
 }
 
-fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
-    let config = sled::Config::new()
-        .path(path)
-        .cache_capacity(CACHE_BYTES)
-        .flush_every_ms(None)
-        .mode(sled::Mode::LowSpace);
-    let end = Instant::now() + LOCK_TIME;
-    loop {
-        match config.open() {
-            Err(sled::Error::Io(error)) if is_locked(&error) && Instant::now() < end => {
-                std::thread::sleep(LOCK_PAUSE);
-            }
-            opened => return opened.map_err(engine(path)),
-        }
-    }
-}
-
-/// sled says it in words only.
-fn is_locked(error: &std::io::Error) -> bool {
-    error.to_string().contains("could not acquire lock")
-}
-
-fn engine(path: &Path) -> impl Fn(sled::Error) -> DiskError {
-    move |source| DiskError::Engine {
-        path: path.to_path_buf(),
-        source,
-    }
-}
-
 /// The bytes of a state that goes into a database; none for one that goes into a plain file.
 fn size_in_database(mark: &SnapshotMark, store: &Store) -> Option<u64> {
     if mark.level.max(store.level()) >= V3_LEVEL {
@@ -224,58 +177,12 @@ fn size_in_database(mark: &SnapshotMark, store: &Store) -> Option<u64> {
     })
 }
 
-fn write_database(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
-    // sled does not get by with a full disk, so it is not let near one.
-    if files::free_bytes(files::parent_of(snapshot))? < bytes * DATABASE_FACTOR + DATABASE_BYTES {
-        return Err(DiskError::NoRoom {
-            path: snapshot.to_path_buf(),
-        });
-    }
-    {
-        let db = open_database(snapshot)?;
-        for (number, chunk) in store.chunks() {
-            db.insert(number, chunk).map_err(engine(snapshot))?;
-        }
-        db.flush().map_err(engine(snapshot))?;
-    }
-    // Opening it again proves that it can be read, and lets sled write now the files that it makes at a first opening:
-    // from then on its files do not change, and their checksums hold.
-    let is_same = if bytes <= RESTORED_BYTES {
-        read_snapshot(snapshot)?.digest() == store.digest()
-    } else {
-        holds_chunks(snapshot, store)?
-    };
-    if !is_same {
-        return Err(corrupt(
-            snapshot,
-            0,
-            "the snapshot is not the state it was made from",
-        ));
-    }
-    Ok(())
-}
-
-/// Whether a database has exactly the chunks of a state.
-fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
-    let (db, mut written) = (open_database(snapshot)?, store.chunks());
-    for item in &*db {
-        let (number, chunk) = item.map_err(engine(snapshot))?;
-        if written
-            .next()
-            .is_none_or(|written| number != written.0 || chunk != written.1)
-        {
-            return Ok(false);
-        }
-    }
-    Ok(written.next().is_none())
-}
-
 /// Builds a generation, durable but for its name.
 fn build(generation: &Path, mark: &SnapshotMark, store: &Store, aside: &Aside) -> Result<(), DiskError> {
     let snapshot = database(generation);
     files::make_dir(generation)?;
     let version = match size_in_database(mark, store) {
-        Some(bytes) => write_database(&snapshot, store, bytes).map(|()| IN_DATABASE),
+        Some(bytes) => snapshot_database::write(&snapshot, store, bytes).map(|()| IN_DATABASE),
         None => snapshot_file::write(&snapshot, store, aside).map(|()| IN_FILE),
     }?;
     if mark.level > FIRST_LEVEL {
@@ -304,20 +211,6 @@ fn build(generation: &Path, mark: &SnapshotMark, store: &Store, aside: &Aside) -
         document = document.line("file", format_args!("{length} {crc:08x} {name}"));
     }
     document.write(&manifest(generation))
-}
-
-fn read_snapshot(snapshot: &Path) -> Result<Store, DiskError> {
-    let unreadable = |source| DiskError::Snapshot {
-        path: snapshot.to_path_buf(),
-        source,
-    };
-    let db = open_database(snapshot)?;
-    let mut restorer = Restorer::new();
-    for item in &*db {
-        let (number, chunk) = item.map_err(engine(snapshot))?;
-        restorer.push(&number, &chunk).map_err(unreadable)?;
-    }
-    restorer.finish().map_err(unreadable)
 }
 
 /// Length and checksum of every file of a database, by its name in there.
@@ -424,17 +317,25 @@ fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), 
         .filter(|name| !manifest.files.contains_key(*name))
         .cloned()
         .collect();
-    for name in extra {
-        files::remove_file(&snapshot.join(&name))?;
-        found.remove(&name);
+    // Earlier versions read a database in place. Where sled has changed it then, only the digest of the state can be checked.
+    let mut names = manifest.files.keys();
+    let was_rewritten = names.any(|name| snapshot_database::is_page_table(name) && !found.contains_key(name));
+    // Its new blobs belong to it then.
+    for name in extra
+        .iter()
+        .filter(|name| !(was_rewritten && name.starts_with("blobs/")))
+    {
+        files::remove_file(&snapshot.join(name))?;
+        found.remove(name);
     }
-    if found != manifest.files {
+    if found != manifest.files && !was_rewritten {
         return Err(corrupt(&snapshot, 0, "the checksums of its files do not match"));
     }
     let store = if manifest.version == IN_FILE {
         snapshot_file::read(&snapshot)
     } else {
-        read_snapshot(&snapshot)
+        let bytes = found.values().map(|(length, _)| length).sum();
+        snapshot_database::read(&snapshot, bytes, &generation.with_extension("tmp"))
     }?;
     if store.digest() != manifest.digest {
         return Err(corrupt(
@@ -444,23 +345,4 @@ fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), 
         ));
     }
     Ok((manifest.mark, store))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{database, open_database};
-    use std::time::Duration;
-
-    #[test]
-    fn a_database_that_is_being_closed_is_waited_for() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = database(dir.path());
-        let open = open_database(&path).expect("a database");
-        let closing = std::thread::spawn(move || {
-            std::thread::sleep(Duration::from_millis(200));
-            drop(open);
-        });
-        assert!(open_database(&path).is_ok());
-        closing.join().expect("a thread");
-    }
 }

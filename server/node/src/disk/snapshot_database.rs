@@ -1,0 +1,185 @@
+//! The state of a snapshot in a sled database. sled may write to a database that it only reads, so a published one is read from a
+//! copy: its checksums have to hold at every start.
+
+use std::fs::{self, TryLockError};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use berth_store::{Restorer, Store};
+
+use crate::disk::error::{DiskError, corrupt, failed};
+use crate::disk::files;
+
+/// A database that was closed stays locked until sled's own threads have let go of it, which takes its time on a busy machine.
+/// Nobody else opens one. After that time the snapshot counts as not saved.
+const LOCK_TIME: Duration = Duration::from_secs(20);
+const LOCK_PAUSE: Duration = Duration::from_millis(5);
+
+/// sled's cache while a snapshot is written or read front to back: nothing is read twice, so it only has to hold the
+/// pages being filled.
+const CACHE_BYTES: u64 = 8 << 20;
+
+/// What a database takes per byte of its snapshot, and beside that, at most (measured: 1.8 for large snapshots, 2 MiB for small).
+const DATABASE_FACTOR: u64 = 3;
+const DATABASE_BYTES: u64 = 4 << 20;
+
+/// A snapshot up to this size is checked by restoring it. A larger one is compared chunk by chunk: a second copy of the state would
+/// double the member's memory.
+const RESTORED_BYTES: u64 = 8 << 20;
+
+/// Where the copy is made if the disk is full.
+const IN_MEMORY: &str = "/dev/shm";
+
+fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
+    let config = sled::Config::new()
+        .path(path)
+        .cache_capacity(CACHE_BYTES)
+        .flush_every_ms(None)
+        .mode(sled::Mode::LowSpace);
+    let end = Instant::now() + LOCK_TIME;
+    loop {
+        match config.open() {
+            Err(sled::Error::Io(error)) if is_locked(&error) && Instant::now() < end => {
+                std::thread::sleep(LOCK_PAUSE);
+            }
+            opened => return opened.map_err(engine(path)),
+        }
+    }
+}
+
+/// sled says it in words only.
+fn is_locked(error: &std::io::Error) -> bool {
+    error.to_string().contains("could not acquire lock")
+}
+
+fn engine(path: &Path) -> impl Fn(sled::Error) -> DiskError {
+    move |source| DiskError::Engine {
+        path: path.to_path_buf(),
+        source,
+    }
+}
+
+/// Writes a state of so many bytes, and checks it. The files do not change after this.
+pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
+    // sled does not get by with a full disk, so it is not let near one.
+    if files::free_bytes(files::parent_of(snapshot))? < bytes * DATABASE_FACTOR + DATABASE_BYTES {
+        return Err(DiskError::NoRoom {
+            path: snapshot.to_path_buf(),
+        });
+    }
+    {
+        let db = open_database(snapshot)?;
+        for (number, chunk) in store.chunks() {
+            db.insert(number, chunk).map_err(engine(snapshot))?;
+        }
+        db.flush().map_err(engine(snapshot))?;
+    }
+    // Opening it again proves that it can be read, and lets sled write now the files that it makes at a first opening.
+    let is_same = if bytes <= RESTORED_BYTES {
+        read_in_place(snapshot)?.digest() == store.digest()
+    } else {
+        holds_chunks(snapshot, store)?
+    };
+    if !is_same {
+        return Err(corrupt(
+            snapshot,
+            0,
+            "the snapshot is not the state it was made from",
+        ));
+    }
+    wait_until_closed(snapshot)
+}
+
+/// sled's threads may write until they release its lock.
+fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
+    let path = snapshot.join("db");
+    let (file, end) = (files::open(&path)?, Instant::now() + LOCK_TIME);
+    loop {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) if Instant::now() < end => std::thread::sleep(LOCK_PAUSE),
+            locked => return locked.map_err(|error| failed(&path, "lock")(error.into())),
+        }
+    }
+}
+
+/// Whether a database has exactly the chunks of a state.
+fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
+    let (db, mut written) = (open_database(snapshot)?, store.chunks());
+    for item in &*db {
+        let (number, chunk) = item.map_err(engine(snapshot))?;
+        if written
+            .next()
+            .is_none_or(|written| number != written.0 || chunk != written.1)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(written.next().is_none())
+}
+
+/// Whether a file of a database is sled's page table. sled replaces it when it finds that the database has changed.
+pub(super) fn is_page_table(name: &str) -> bool {
+    name.starts_with("snap.")
+}
+
+/// Reads a database of so many bytes from a copy at `scratch`, or in memory. Only where neither fits is it read in place.
+pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store, DiskError> {
+    let in_memory = PathBuf::from(format!("{IN_MEMORY}/berth-snapshot-{:016x}", files::random()?));
+    for copy in [scratch, &in_memory] {
+        if !files::free_bytes(files::parent_of(copy)).is_ok_and(|free| free >= bytes + DATABASE_BYTES) {
+            continue;
+        }
+        let state = copy_tree(snapshot, copy).map(|()| read_in_place(copy));
+        drop(files::remove_tree(copy));
+        if let Ok(state) = state {
+            return state;
+        }
+    }
+    read_in_place(snapshot)
+}
+
+fn copy_tree(from: &Path, to: &Path) -> Result<(), DiskError> {
+    files::make_dir(to)?;
+    for path in files::list(from)? {
+        let target = to.join(path.file_name().unwrap_or_default());
+        if path.is_dir() {
+            copy_tree(&path, &target)?;
+        } else {
+            fs::copy(&path, &target).map_err(failed(&path, "copy"))?;
+        }
+    }
+    Ok(())
+}
+
+fn read_in_place(snapshot: &Path) -> Result<Store, DiskError> {
+    let unreadable = |source| DiskError::Snapshot {
+        path: snapshot.to_path_buf(),
+        source,
+    };
+    let db = open_database(snapshot)?;
+    let mut restorer = Restorer::new();
+    for item in &*db {
+        let (number, chunk) = item.map_err(engine(snapshot))?;
+        restorer.push(&number, &chunk).map_err(unreadable)?;
+    }
+    restorer.finish().map_err(unreadable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::open_database;
+    use std::time::Duration;
+
+    #[test]
+    fn a_database_that_is_being_closed_is_waited_for() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("image");
+        let open = open_database(&path).expect("a database");
+        let closing = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(200));
+            drop(open);
+        });
+        assert!(open_database(&path).is_ok());
+        closing.join().expect("a thread");
+    }
+}
