@@ -90,16 +90,29 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
     let kept = run_on(&hosts, 3, "kept");
     put(&hosts, 0, "key", "before");
     expect_key(&hosts, 2, "key", "before");
+    // The survivor lacks the last writes, so the gateway has seen more than the recovered store has.
+    hosts.lan.isolate(2);
+    for number in 0..30 {
+        let label = format!("late={number}");
+        until("a label", PATIENCE, || {
+            (hosts.berth(3, &["hosts", "label", "host3", &label]).code == 0).then_some(())
+        });
+    }
     hosts.power_off(0);
     hosts.power_off(1);
 
     assert!(hosts.process(2).stop().success());
+    hosts.lan.heal();
     hosts.begin_with(2, "host2", &["--force-new-cluster"]);
     assert!(hosts.process(2).stop().success());
     hosts.begin(2, "host2");
     hosts.berth(2, &["hosts", "rm", "--force", "host0", "host1"]).ok();
 
     expect_ready(&hosts, 2);
+    until("the gateway's new view", PATIENCE, || {
+        let listed = hosts.berth(3, &["hosts"]).stdout;
+        (listed.contains("host2") && !listed.contains("host0") && !listed.contains("late=")).then_some(())
+    });
     put(&hosts, 3, "later", "yes");
     expect_key(&hosts, 3, "key", "before");
     assert_eq!(host_of(&door(&hosts, 2), "kept"), 3);

@@ -47,6 +47,8 @@ pub struct Events {
     patience: Duration,
     /// Seconds between two notices of progress; none are asked for without it.
     progress: Option<u64>,
+    /// The store sends notices of progress, so a silence is a failure.
+    expects_progress: bool,
     way: Way,
 }
 
@@ -73,6 +75,7 @@ impl Events {
             has_failed: false,
             patience: LONGEST_WATCH,
             progress: None,
+            expects_progress: false,
             way: Way::LongPoll,
         }
     }
@@ -85,6 +88,15 @@ impl Events {
             patience,
             progress: Some((patience.as_secs() * 2 / 3).clamp(1, LONGEST_PROGRESS)),
             ..self
+        }
+    }
+
+    /// The same for a store that is known to be Berth's.
+    #[must_use]
+    pub fn streaming_from_berth(self, patience: Duration) -> Self {
+        Self {
+            expects_progress: true,
+            ..self.streaming(patience)
         }
     }
 
@@ -106,6 +118,7 @@ impl Events {
             }
             match self.hear().await {
                 Ok(Some(notice)) if notice.event.action == PROGRESS => {
+                    self.expects_progress = true;
                     // A member that is behind tells of less than was seen.
                     self.reached = self.reached.max(notice.event.node.modified_index);
                     self.next = self.next.max(Some(notice.event.node.modified_index + 1));
@@ -141,10 +154,13 @@ impl Events {
         match &mut self.way {
             Way::LongPoll => {
                 let heard = timeout(self.patience, self.store.send(&self.call())).await;
+                self.has_failed = heard.is_err() && self.expects_progress;
                 return heard.ok().transpose();
             }
             Way::NewStream => {
-                self.way = match timeout(self.patience, self.store.stream(self.call())).await {
+                let opened = timeout(self.patience, self.store.stream(self.call())).await;
+                self.has_failed = opened.is_err();
+                self.way = match opened {
                     Ok(Ok(stream)) => Way::Stream(stream, Instant::now()),
                     Ok(Err(_)) | Err(_) => Way::LongPoll,
                 };
@@ -155,8 +171,8 @@ impl Events {
                         *heard = Instant::now();
                         return Ok(Some(answer));
                     }
-                    Ok(Err(_)) => self.has_failed = true,
-                    Ok(Ok(None)) | Err(_) => {}
+                    // The next connection may lead to a store that was recovered or restored, and has another history.
+                    Ok(Ok(None) | Err(_)) | Err(_) => self.has_failed = true,
                 }
                 self.way = Way::LongPoll;
             }

@@ -217,7 +217,8 @@ pub(crate) async fn follow(store: EtcdClient, views: watch::Sender<Arc<View>>) {
         };
         let view = View::of(listing, index, &views.borrow());
         views.send_replace(Arc::new(view));
-        let mut events = Events::new(&store, DIRECTORY, true, Some(index + 1)).streaming(WATCH_TIMEOUT);
+        let mut events =
+            Events::new(&store, DIRECTORY, true, Some(index + 1)).streaming_from_berth(WATCH_TIMEOUT);
         loop {
             match events.next().await {
                 Ok(EventOrGap::Event(response)) => {
