@@ -156,6 +156,13 @@ services:
     assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
     // The project is taken down before its old host is back.
     docker.ok(&["rm", "-f", "shop-web-1", "shop-db-1"]);
+    let has_network = |at: &u8| {
+        !hosts.docker(*at)[0]
+            .ok(&["network", "ls", "-qf", "name=shop"])
+            .is_empty()
+    };
+    let other = [0, 2].into_iter().find(|at| !has_network(at)).unwrap();
+    door(&hosts, other).ok(&["network", "rm", "shop_default"]);
     hosts.lan.heal();
     hosts.begin(1, "host1");
     until("no network on host1", PATIENCE, || {
@@ -218,4 +225,34 @@ fn a_job_that_ended_while_berth_was_stopped_stays_on_its_drained_host() {
     expect_why(&hosts, 0, "job", "it stays: it does not run");
     assert_eq!(docker.ok(&["logs", "job"]), "ready");
     assert_eq!(host_of(&docker, "job"), 1);
+}
+
+#[test]
+fn a_fixed_address_moves_only_with_its_subnet_and_a_failure_leaves_no_network() {
+    let hosts = cluster(2);
+    let (docker, target) = (door(&hosts, 0), hosts.docker(0).remove(0));
+    hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.8.0.0/24", "back"]);
+    hosts.docker(1)[0].ok(&["network", "create", "front"]);
+    target.ok(&["network", "create", "--subnet=10.8.0.0/24", "other"]);
+    sleeper(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
+    docker.ok(&["network", "connect", "front", "web"]);
+    expect_why(
+        &hosts,
+        0,
+        "web",
+        "only if host0 has the subnet of network back free",
+    );
+    let drained = hosts.berth(0, &["drain", "host1"]);
+    assert!(
+        drained.code == 1 && drained.stdout.contains("overlap"),
+        "{drained:?}"
+    );
+    let networks = target.ok(&["network", "ls", "--filter=type=custom", "--format={{.Name}}"]);
+    assert_eq!(networks, "other");
+    target.ok(&["network", "rm", "other"]);
+    target.ok(&["network", "create", "--subnet=10.9.0.0/24", "back"]);
+    expect_why(&hosts, 0, "web", "only if host0 can replace its own network back");
+    target.ok(&["network", "rm", "back"]);
+    hosts.berth(0, &["drain", "host1"]).ok();
+    assert_eq!(running_on(&hosts, 0), ["web"]);
 }

@@ -7,6 +7,7 @@ use berth_wire::cluster::PlacementRow;
 use crate::choice::{Check, Demand};
 use crate::group::{Group, groups};
 use crate::ledger::Ledger;
+use crate::networks;
 use crate::state::{Container, ContainerState, State};
 
 /// All containers of the cluster.
@@ -130,7 +131,9 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
     let Some(host) = standby.or_else(|| demand.choose(ledger).host) else {
         return "it moves when another host fits; none does now".to_owned();
     };
-    if group
+    if let Some(condition) = networks::obstacle(state, group, host) {
+        format!("it moves only if {} {condition}", state.host_name(host))
+    } else if group
         .members
         .iter()
         .all(|member| state.has_image(host, &member.request.image.id))

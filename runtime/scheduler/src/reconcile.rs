@@ -77,7 +77,12 @@ impl Local {
         let run_state = self.instances.get(id).and_then(Instance::run_state);
         if container.state() == ContainerState::Resuming {
             let is_down = run_state.is_some_and(|run_state| run_state != RunState::Running);
+            // One that has ended by itself stays so. The end of each aborted move writes a new report.
+            let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
+            let is_stopped_by_move = container.is_old_stopped()
+                || stopped_for > container.report.as_ref().map(|report| report.index);
             return is_down
+                && is_stopped_by_move
                 && container.run_state() == RunState::Running
                 && !self.has_completed(id, container);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::{Container, Request, State};
+use berth_scheduler::{Container, Request, State, needs_subnet};
 use serde_json::Value;
 
 use super::documents::{COMPOSE_PROJECT, networks_of};
@@ -56,22 +56,25 @@ pub(super) async fn create(
     }
     images::fetch(agent, &request.image, container).await?;
     images::name(agent, &request.image).await?;
-    for (id, network) in &networks {
-        ensure_network(agent, &agent.identity.id, id, network).await?;
-    }
-    for volume in request.volumes.values() {
-        agent.engines.local().create_volume(volume).await?;
-    }
-    agent.records.add(id, container, Arc::clone(request)).await?;
-    let view = agent.store.snapshot();
-    agent.records.publish(&view);
     let options = CreateOptions {
         id,
         name: container.name(),
         image_id: &request.image.id,
         platform: ours["Platform"].as_str().unwrap_or_default(),
     };
+    let mut new_networks = Vec::new();
     let created = async {
+        for (id, network) in &networks {
+            if agent.engines.local().network(id).await?.is_none() {
+                new_networks.push(id);
+                ensure_network(agent, &agent.identity.id, id, network).await?;
+            }
+        }
+        for volume in request.volumes.values() {
+            agent.engines.local().create_volume(volume).await?;
+        }
+        agent.records.add(id, container, Arc::clone(request)).await?;
+        agent.records.publish(&agent.store.snapshot());
         let warnings = agent.engines.local().create_container(&options, &body).await?;
         for upload in container.uploads.iter().flat_map(|uploads| uploads.iter()) {
             let archive = STANDARD
@@ -85,10 +88,16 @@ pub(super) async fn create(
         }
         Ok(warnings)
     };
-    match created.await {
-        Ok(warnings) => Ok(warnings),
-        Err(error) => remove(agent, id).await.and(Err(error)),
+    let created = created.await;
+    if created.is_err() {
+        if agent.records.get(id).is_some() {
+            remove(agent, id).await?;
+        }
+        for network in new_networks {
+            remove_if_unused(agent, network).await;
+        }
     }
+    created
 }
 
 /// The references of a moved container that no longer lead to the containers that they meant.
@@ -107,7 +116,8 @@ async fn outdated_references<'a>(
     Ok(replacements)
 }
 
-/// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken.
+/// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken
+/// and no container has a fixed one.
 pub(crate) async fn ensure_network(
     agent: &AgentState,
     on: &str,
@@ -132,7 +142,13 @@ pub(crate) async fn ensure_network(
         }
     }
     let mut body = body.clone();
-    body["IPAM"] = Value::Null;
+    if !needs_subnet(
+        &agent.store.snapshot(),
+        id,
+        body["Name"].as_str().unwrap_or_default(),
+    ) {
+        body["IPAM"] = Value::Null;
+    }
     // Another host may not have what stands in the way here.
     engine
         .create_network(id, &body)

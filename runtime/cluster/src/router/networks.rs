@@ -1,5 +1,6 @@
 //! A container joins networks of its own host. A network that nothing uses yet follows the container there.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_wire::cluster::{Availability, Inventory};
@@ -11,6 +12,14 @@ use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body};
 use crate::agent::steps::{ensure_network, remove_if_unused};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
+
+/// The id of the network that a host has reported under a name or an id.
+pub(super) fn network_id_in<'a>(inventory: &'a Inventory, name: &str) -> Option<&'a str> {
+    let mut networks = inventory.networks.iter();
+    networks
+        .find(|(id, known)| *known == name || *id == name)
+        .map(|(id, _)| id.as_str())
+}
 
 impl Router {
     /// `network connect` and `disconnect`.
@@ -107,15 +116,16 @@ impl Router {
         head: &Head,
         name: &str,
     ) -> Result<Route, ClusterError> {
-        let has = |inventory: &Inventory| {
-            inventory
-                .networks
-                .iter()
-                .any(|(id, known)| id == name || known == name)
-        };
+        let has = |inventory: &Inventory| network_id_in(inventory, name).is_some();
         let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
-        if holders.len() > 1 {
-            let view = self.store.snapshot();
+        // A network keeps its id in a move, and the old host may still have its copy.
+        let view = self.store.snapshot();
+        let ids = holders.iter().filter_map(|(host, network)| {
+            network["Id"]
+                .as_str()
+                .or_else(|| network_id_in(&view.status.get(host)?.inventory, name))
+        });
+        if ids.collect::<BTreeSet<_>>().len() > 1 {
             let hosts: Vec<&str> = holders.iter().map(|(host, _)| view.host_name(host)).collect();
             return Err(ClusterError::Conflict(format!(
                 "each of {} has a network {name}: remove it by its id, or on the host that you mean",
@@ -125,7 +135,7 @@ impl Router {
         match holders.into_iter().next() {
             Some((host, Value::Null)) => Err(ClusterError::unavailable(format!(
                 "network {name} is on {}, which does not answer",
-                self.store.snapshot().host_name(&host)
+                view.host_name(&host)
             ))),
             Some((host, _)) => Ok(Route::Forward(host, head.target.clone())),
             None => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),

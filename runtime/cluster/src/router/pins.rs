@@ -8,6 +8,7 @@ use berth_wire::cluster::Inventory;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::Value;
 
+use super::networks::network_id_in;
 use super::request::{address_of_host, path_of_host, volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body, shared_with};
@@ -197,12 +198,7 @@ impl Router {
         name: &str,
         is_bound_here: bool,
     ) -> Result<Option<String>, ClusterError> {
-        let id_in = |inventory: &Inventory| {
-            let mut networks = inventory.networks.iter();
-            networks
-                .find(|(id, known)| *known == name || *id == name)
-                .map(|(id, _)| id.clone())
-        };
+        let id_in = |inventory: &Inventory| network_id_in(inventory, name).map(str::to_owned);
         let holders = self
             .holders(&format!("/networks/{}", encode(name)), |one| id_in(one).is_some())
             .await?;

@@ -297,6 +297,26 @@ fn a_container_that_has_ended_unreported_is_not_run_again_by_a_move() {
 }
 
 #[test]
+fn an_aborted_move_starts_no_container_that_has_ended_by_itself() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.make("c", Availability::Pause);
+    cluster.run(&on("job", "a"));
+    // An earlier move has stopped it, and it ran again.
+    cluster.unstartable.push(("b", "job"));
+    drain(&mut cluster);
+    assert_eq!(cluster.running("job"), ["a"]);
+    cluster.stalled.insert("a");
+    cluster.observed("a", "job").run_state = RunState::Ended;
+    drain(&mut cluster);
+    assert!(cluster.locals["b"].instances.contains_key("job"));
+    cluster.lose(&["b"]);
+    cluster.stalled.clear();
+    cluster.wait(1_000);
+    assert!(cluster.running("job").is_empty(), "{:?}", cluster.steps);
+    assert!(cluster.row("job").is_settled);
+}
+
+#[test]
 fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.run(&on("web", "a"));
