@@ -127,7 +127,13 @@ impl SavedSnapshots for Snapshots {
     }
 
     fn load(&self, position: Position) -> Result<(SnapshotMark, Store), DiskError> {
-        load(&self.path(position), position)
+        load(&self.path(position), position, false)
+    }
+
+    fn salvage(&self, position: Position) -> Option<(SnapshotMark, Store)> {
+        let salvaged = load(&self.path(position), position, true).ok()?;
+        tracing::warn!("the snapshot is used all the same: its state has the right digest");
+        Some(salvaged)
     }
 
     /// One such is kept.
@@ -300,7 +306,14 @@ fn read_level(path: &Path) -> Result<u16, DiskError> {
 
 /// Reads a generation. Its files are compared with the manifest before sled sees them: damaged ones can make it panic,
 /// and a left-over `*.generating` file is taken by it for the newest of its own.
-fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), DiskError> {
+///
+/// Earlier versions read a database in place. Where sled has rewritten it then, only the digest of the state can be checked, and that
+/// is enough only as a last resort.
+fn load(
+    generation: &Path,
+    position: Position,
+    is_last_resort: bool,
+) -> Result<(SnapshotMark, Store), DiskError> {
     let mut manifest = read_manifest(&manifest(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {
         return Err(corrupt(
@@ -317,7 +330,6 @@ fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), 
         .filter(|name| !manifest.files.contains_key(*name))
         .cloned()
         .collect();
-    // Earlier versions read a database in place. Where sled has changed it then, only the digest of the state can be checked.
     let mut names = manifest.files.keys();
     let was_rewritten = names.any(|name| snapshot_database::is_page_table(name) && !found.contains_key(name));
     // Its new blobs belong to it then.
@@ -328,7 +340,7 @@ fn load(generation: &Path, position: Position) -> Result<(SnapshotMark, Store), 
         files::remove_file(&snapshot.join(name))?;
         found.remove(name);
     }
-    if found != manifest.files && !was_rewritten {
+    if found != manifest.files && !(was_rewritten && is_last_resort) {
         return Err(corrupt(&snapshot, 0, "the checksums of its files do not match"));
     }
     let store = if manifest.version == IN_FILE {

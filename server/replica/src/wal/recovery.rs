@@ -20,6 +20,10 @@ pub trait SavedSnapshots {
     fn newest_first(&self) -> Vec<Position>;
     /// Reads a snapshot.
     fn load(&self, position: Position) -> Result<(SnapshotMark, Store), Self::Error>;
+    /// Reads a snapshot that [`Self::load`] has refused with fewer checks, if the member cannot start without it.
+    fn salvage(&self, _position: Position) -> Option<(SnapshotMark, Store)> {
+        None
+    }
     /// Puts a snapshot aside that cannot be read, so that it does not count any more.
     fn put_aside(&self, position: Position) -> Result<(), Self::Error>;
     /// Whether no older snapshot may take this one's place: it is sound, but nothing for this program.
@@ -86,7 +90,17 @@ fn choose<F: Files, I: SavedSnapshots<Error = F::Error>>(
             }
         }
     }
-    match replay.after(newest.as_ref().map(|(mark, _)| mark)) {
+    let mut kept = replay.after(newest.as_ref().map(|(mark, _)| mark));
+    if kept.is_err()
+        && let Some(salvaged) = unreadable
+            .first()
+            .and_then(|(position, _)| snapshots.salvage(*position))
+    {
+        unreadable.remove(0);
+        kept = replay.after(Some(&salvaged.0));
+        newest = Some(salvaged);
+    }
+    match kept {
         Ok(kept) => {
             for (position, _) in unreadable {
                 snapshots.put_aside(position)?;

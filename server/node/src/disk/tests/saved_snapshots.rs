@@ -380,44 +380,49 @@ fn with_v3_a_snapshot_is_a_plain_file_and_a_damaged_one_leads_back_to_the_databa
     check_snapshot(&scratch.open().recovered, 100);
 }
 
-/// Saves states of many shapes: sled rewrites about one in eight such databases when it reads them.
-fn with_many_snapshots(check: impl Fn(&Disk, &std::path::Path, &Store)) {
+/// Receives states of many shapes, so that no log stands in for them. sled rewrites about one in eight when it reads them.
+fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
     for keys in (20..70).step_by(2) {
         let (scratch, mut state) = (Scratch::new(), store(20 + keys));
         for number in 0..keys {
             let put = Put::file(Key::parse(format!("/l{number}")).unwrap(), vec![3; 3000]);
             state.apply(&Kind::Set(put).into()).unwrap();
         }
-        scratch.fill(|disk| {
-            persist(disk, entries(1..=9, 1));
-            save(disk, &mark(9, 1), &state);
-            check(disk, &scratch.snapshot(9, 1), &state);
-        });
+        let snapshot = received(mark(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
+        scratch.fill(|disk| disk.persist(&snapshot).unwrap());
+        check(&scratch, &scratch.snapshot(9, 1).join("image"), &state);
     }
 }
 
 #[test]
 fn loading_a_snapshot_changes_none_of_its_files() {
-    with_many_snapshots(|disk, generation, state| {
-        let image = generation.join("image");
-        let contents = || (names(&image), std::fs::read(image.join("db")).unwrap());
+    with_many_snapshots(|scratch, image, state| {
+        let contents = || (names(image), std::fs::read(image.join("db")).unwrap());
         let before = contents();
-        assert_eq!(disk.snapshots().load((9, 1)).unwrap().1.digest(), state.digest());
+        assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), state.digest());
         assert!(contents() == before);
-        assert_eq!(names(generation.parent().unwrap()).len(), 1, "the copy stays");
+        assert_eq!(
+            names(&scratch.data().join("snapshots")).len(),
+            1,
+            "the copy stays"
+        );
     });
 }
 
 #[test]
-fn a_snapshot_that_an_earlier_version_has_read_in_place_is_loaded() {
+fn a_snapshot_that_an_earlier_version_has_read_in_place_is_the_last_resort() {
     let rewritten = std::cell::Cell::new(0);
-    with_many_snapshots(|disk, generation, state| {
-        let image = generation.join("image");
-        let before = names(&image);
-        let config = sled::Config::new().path(&image).flush_every_ms(None);
+    with_many_snapshots(|scratch, image, state| {
+        let before = names(image);
+        let config = sled::Config::new().path(image).flush_every_ms(None);
         assert!(config.open().unwrap().iter().count() > 0);
-        rewritten.set(rewritten.get() + usize::from(names(&image) != before));
-        assert_eq!(disk.snapshots().load((9, 1)).unwrap().1.digest(), state.digest());
+        // sled's threads may write until they release its lock.
+        std::fs::File::open(image.join("db")).unwrap().lock().unwrap();
+        let is_rewritten = names(image) != before;
+        rewritten.set(rewritten.get() + usize::from(is_rewritten));
+        let opened = scratch.open();
+        assert_eq!(opened.recovered.snapshot.unwrap().1.digest(), state.digest());
+        assert_eq!(opened.disk.snapshots().load((9, 1)).is_err(), is_rewritten);
     });
     assert!(rewritten.get() > 0, "sled has rewritten none");
 }
