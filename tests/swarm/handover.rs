@@ -236,12 +236,7 @@ fn a_fixed_address_moves_only_with_its_subnet_and_a_failure_leaves_no_network() 
     target.ok(&["network", "create", "--subnet=10.8.0.0/24", "other"]);
     sleeper(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
     docker.ok(&["network", "connect", "front", "web"]);
-    expect_why(
-        &hosts,
-        0,
-        "web",
-        "only if host0 has the subnet of network back free",
-    );
+    expect_why(&hosts, 0, "web", "where the subnet of network back is free");
     let drained = hosts.berth(0, &["drain", "host1"]);
     assert!(
         drained.code == 1 && drained.stdout.contains("overlap"),
@@ -249,10 +244,47 @@ fn a_fixed_address_moves_only_with_its_subnet_and_a_failure_leaves_no_network() 
     );
     let networks = target.ok(&["network", "ls", "--filter=type=custom", "--format={{.Name}}"]);
     assert_eq!(networks, "other");
-    target.ok(&["network", "rm", "other"]);
+    // A connect that fails leaves an unused network as it was.
+    target.ok(&[
+        "run",
+        "-d",
+        "--name=two",
+        "--stop-signal=KILL",
+        "app",
+        "sleep",
+        "10000",
+    ]);
+    hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.7.0.0/24", "unused"]);
+    target.ok(&["network", "create", "--subnet=10.7.0.0/24", "third"]);
+    door(&hosts, 1)
+        .run(&["network", "connect", "--ip=10.7.0.5", "unused", "two"])
+        .refused("overlap");
+    hosts.docker(1)[0].ok(&["network", "rm", "unused"]);
+    target.ok(&["rm", "-f", "two"]);
+    target.ok(&["network", "rm", "other", "third"]);
     target.ok(&["network", "create", "--subnet=10.9.0.0/24", "back"]);
-    expect_why(&hosts, 0, "web", "only if host0 can replace its own network back");
+    expect_why(
+        &hosts,
+        0,
+        "web",
+        "only if another host can replace its own network back",
+    );
     target.ok(&["network", "rm", "back"]);
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["web"]);
+}
+
+#[test]
+fn a_container_that_moves_without_a_network_can_join_one_later() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    only_on(&hosts, 1, || {
+        sleeper(&docker, "web", "-p 8000:80").ok();
+    });
+    let networks = || docker.ok(&["inspect", "-f", "{{len .NetworkSettings.Networks}}", "web"]);
+    docker.ok(&["network", "disconnect", "bridge", "web"]);
+    hosts.berth(0, &["drain", "host1"]).ok();
+    assert_eq!(networks(), "0");
+    docker.ok(&["network", "connect", "bridge", "web"]);
+    assert_eq!(networks(), "1");
 }

@@ -201,6 +201,7 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
         }
         Step::Stop => {
             agent.records.mark_stopped(&id, placement).await;
+            agent.events.of_container(&id);
             let is_stopped = persist(&id, steps::stop(&agent, &id)).await;
             return Outcome {
                 completed: is_stopped.then_some(placement),

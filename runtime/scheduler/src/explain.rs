@@ -118,31 +118,41 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
         Check::can_fetch(state, group, 0),
         Check::has_no_stray(state, group),
     ];
-    // The stand-by may have filled up since it was chosen.
-    let standby = group
-        .first()
-        .container
-        .plan
-        .as_ref()
-        .and_then(|plan| ledger.account(&plan.standby));
-    let standby = standby
-        .filter(|account| demand.fits(ledger, account))
-        .map(|account| account.host.id.as_str());
-    let Some(host) = standby.or_else(|| demand.choose(ledger).host) else {
+    let Some(first) = successor(ledger, group, &demand) else {
         return "it moves when another host fits; none does now".to_owned();
     };
-    if let Some(condition) = networks::obstacle(state, group, host) {
-        format!("it moves only if {} {condition}", state.host_name(host))
-    } else if group
-        .members
-        .iter()
-        .all(|member| state.has_image(host, &member.request.image.id))
-    {
-        format!("it moves; {} keeps its image ready", state.host_name(host))
-    } else {
-        format!(
-            "it moves only if {} can get its image, which it lacks now",
-            state.host_name(host)
-        )
+    let mut host = first;
+    if let Some(network) = networks::taken_name(state, group, first) {
+        let hosts = state.hosts.keys().map(String::as_str);
+        let taken = hosts.filter(|host| networks::taken_name(state, group, host).is_some());
+        demand
+            .filters
+            .push(Check::Outside(String::new(), taken.collect()));
+        let Some(other) = successor(ledger, group, &demand) else {
+            return format!("it moves only if another host can replace its own network {network}");
+        };
+        host = other;
     }
+    let name = state.host_name(host);
+    let mut images = group.members.iter().map(|member| &member.request.image.id);
+    match (
+        images.all(|image| state.has_image(host, image)),
+        networks::with_fixed_address(group),
+    ) {
+        (true, None) => format!("it moves; {name} keeps its image ready"),
+        (true, Some(network)) => format!(
+            "it moves only to a host where the subnet of network {network} is free; {name} keeps its image ready"
+        ),
+        (false, _) => format!("it moves only if {name} can get its image, which it lacks now"),
+    }
+}
+
+/// The host that would take a group. The stand-by may have filled up since it was chosen.
+fn successor<'a>(ledger: &Ledger<'a>, group: &Group<'a>, demand: &Demand<'a>) -> Option<&'a str> {
+    let plan = group.first().container.plan.as_ref();
+    let standby = plan.and_then(|plan| ledger.account(&plan.standby));
+    let standby = standby.filter(|account| demand.fits(ledger, account));
+    standby
+        .map(|account| account.host.id.as_str())
+        .or_else(|| demand.choose(ledger).host)
 }

@@ -42,7 +42,7 @@ pub use explain::{explain, explain_rejection};
 pub use group::{bound_on, dependencies_on};
 pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_LABEL};
 pub use ledger::reserved_by_host;
-pub use networks::needs_subnet;
+pub use networks::{is_fixed_endpoint, needs_subnet};
 pub use rebalance::rebalance;
 pub use reconcile::{Agent, Instance, Local, Step, is_superseded, may_run};
 pub use rule::{Rule, RuleError};

@@ -6,15 +6,25 @@ use crate::documents::Tie;
 use crate::group::Group;
 use crate::state::{Container, State};
 
-fn has_fixed_address(container: &Container, network: &str) -> bool {
+/// Whether the settings of a container's endpoint in a network name an address.
+#[must_use]
+pub fn is_fixed_endpoint(endpoint: &Value) -> bool {
+    let addresses = ["IPv4Address", "IPv6Address"].map(|family| endpoint["IPAMConfig"][family].as_str());
+    addresses.into_iter().flatten().any(|address| !address.is_empty())
+}
+
+fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
     let requested = || Some(&container.request.as_ref()?.create["NetworkingConfig"]["EndpointsConfig"]);
     let endpoints = container
         .observed()
         .map(|observed| &observed.changes["endpoints"]);
-    endpoints.or_else(requested).is_some_and(|endpoints| {
-        let is_set = |address: &Value| address.as_str().is_some_and(|address| !address.is_empty());
-        let config = &endpoints[network]["IPAMConfig"];
-        is_set(&config["IPv4Address"]) || is_set(&config["IPv6Address"])
+    let mut endpoints = endpoints
+        .or_else(requested)
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten();
+    endpoints.any(|(network, endpoint)| {
+        (network == name || id.starts_with(network)) && is_fixed_endpoint(endpoint)
     })
 }
 
@@ -26,26 +36,36 @@ pub fn needs_subnet(state: &State, id: &str, name: &str) -> bool {
         let is_member = container
             .requirements()
             .is_some_and(|needs| needs.ties.contains(&tie));
-        is_member && has_fixed_address(container, name)
+        is_member && has_fixed_address(container, id, name)
     })
 }
 
-/// What may keep a host from creating the networks of a group. Hosts report the names of their networks, but no subnets.
-pub(crate) fn obstacle(state: &State, group: &Group<'_>, host: &str) -> Option<String> {
-    let reported = state.status.get(host).map(|status| &status.inventory.networks);
-    group.members.iter().find_map(|member| {
-        let mut networks = member.observed.changes["networks"].as_object()?.iter();
-        networks.find_map(|(id, body)| {
-            let name = body["Name"].as_str()?;
-            if reported
-                .into_iter()
-                .flatten()
-                .any(|(other, known)| other != id && known == name)
-            {
-                return Some(format!("can replace its own network {name}"));
-            }
-            has_fixed_address(member.container, name)
-                .then(|| format!("has the subnet of network {name} free"))
-        })
-    })
+/// The networks of a group, each with its id and its name.
+fn networks_of<'a>(group: &Group<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let bodies = group
+        .members
+        .iter()
+        .filter_map(|member| member.observed.changes["networks"].as_object());
+    bodies
+        .flatten()
+        .filter_map(|(id, body)| Some((id.as_str(), body["Name"].as_str()?)))
+}
+
+/// The name of a network of a group that a host has given to another one.
+pub(crate) fn taken_name<'a>(state: &State, group: &Group<'a>, host: &str) -> Option<&'a str> {
+    let reported = &state.status.get(host)?.inventory.networks;
+    let is_taken =
+        |(id, name): &(&str, &str)| reported.iter().any(|(other, known)| other != id && known == name);
+    networks_of(group).find(is_taken).map(|(_, name)| name)
+}
+
+/// The name of a network in which a member of a group has a fixed address. Hosts do not report their subnets.
+pub(crate) fn with_fixed_address<'a>(group: &Group<'a>) -> Option<&'a str> {
+    let is_fixed = |(id, name): &(&str, &str)| {
+        group
+            .members
+            .iter()
+            .any(|member| has_fixed_address(member.container, id, name))
+    };
+    networks_of(group).find(is_fixed).map(|(_, name)| name)
 }

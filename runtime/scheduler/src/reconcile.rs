@@ -72,19 +72,25 @@ impl Local {
         index.is_some() && self.completed.get(id) == index
     }
 
+    /// Whether an aborted move has stopped a container or is stopping it, and it has not started since. One that has ended by
+    /// itself stays so.
+    fn is_interrupted(&self, id: &str, container: &Container) -> bool {
+        // The end of each aborted move writes a new report.
+        let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
+        let is_stopped_by_move =
+            container.is_old_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
+        container.state() == ContainerState::Resuming
+            && is_stopped_by_move
+            && container.run_state() == RunState::Running
+            && !self.has_completed(id, container)
+    }
+
     /// Whether this host has to start its instance of a container that is placed here.
     fn is_due(&self, id: &str, container: &Container) -> bool {
         let run_state = self.instances.get(id).and_then(Instance::run_state);
         if container.state() == ContainerState::Resuming {
             let is_down = run_state.is_some_and(|run_state| run_state != RunState::Running);
-            // One that has ended by itself stays so. The end of each aborted move writes a new report.
-            let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
-            let is_stopped_by_move = container.is_old_stopped()
-                || stopped_for > container.report.as_ref().map(|report| report.index);
-            return is_down
-                && is_stopped_by_move
-                && container.run_state() == RunState::Running
-                && !self.has_completed(id, container);
+            return is_down && self.is_interrupted(id, container);
         }
         run_state == Some(RunState::Created) && container.plan.as_ref().is_some_and(|plan| plan.starts)
     }

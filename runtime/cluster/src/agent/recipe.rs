@@ -63,6 +63,12 @@ impl Changes {
         }
     }
 
+    /// Whether a container has left all its networks. It is created in the default one and leaves that too: with the mode `none`
+    /// it could never join another.
+    pub(super) fn is_disconnected(&self, body: &Value) -> bool {
+        self.endpoints.is_empty() && body["HostConfig"]["NetworkMode"] == "bridge"
+    }
+
     fn apply_networks(&self, body: &mut Value) {
         let mode = body["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
         if matches!(mode, "host" | "none") || mode.starts_with("container:") {
@@ -77,7 +83,7 @@ impl Changes {
             self.endpoints.contains_key(name) || self.networks.keys().any(|id| id.starts_with(name));
         if !is_still_in {
             body["HostConfig"]["NetworkMode"] =
-                json!(self.endpoints.keys().next().map_or("none", String::as_str));
+                json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
         }
         let asked = body["NetworkingConfig"]["EndpointsConfig"].take();
         let mut endpoints = self.endpoints.clone();

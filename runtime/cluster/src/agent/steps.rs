@@ -42,7 +42,7 @@ pub(super) async fn create(
         .as_object_mut()
         .and_then(|body| body.remove("Berth"))
         .unwrap_or_default();
-    let mut networks = request.networks.clone();
+    let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
     if let Some(observed) = container.observed() {
         let changes: Changes = serde_json::from_value(observed.changes.clone())
             .map_err(|error| ClusterError::internal("reading what was changed of the container", &error))?;
@@ -50,6 +50,7 @@ pub(super) async fn create(
             &mut body,
             container.plan.as_ref().is_some_and(|plan| plan.keeps_ports),
         );
+        is_disconnected = changes.is_disconnected(&body);
         networks = changes.networks;
         let replacements = outdated_references(agent, request).await?;
         references::replace(&mut body, &replacements, &observed.anonymous_volumes);
@@ -67,7 +68,9 @@ pub(super) async fn create(
         for (id, network) in &networks {
             if agent.engines.local().network(id).await?.is_none() {
                 new_networks.push(id);
-                ensure_network(agent, &agent.identity.id, id, network).await?;
+                let name = network["Name"].as_str().unwrap_or_default();
+                let keeps_subnet = needs_subnet(&agent.store.snapshot(), id, name);
+                ensure_network(agent, &agent.identity.id, id, network, keeps_subnet).await?;
             }
         }
         for volume in request.volumes.values() {
@@ -76,16 +79,10 @@ pub(super) async fn create(
         agent.records.add(id, container, Arc::clone(request)).await?;
         agent.records.publish(&agent.store.snapshot());
         let warnings = agent.engines.local().create_container(&options, &body).await?;
-        for upload in container.uploads.iter().flat_map(|uploads| uploads.iter()) {
-            let archive = STANDARD
-                .decode(&upload.archive)
-                .map_err(|error| ClusterError::internal("reading copied files", &error))?;
-            agent
-                .engines
-                .local()
-                .upload(id, &upload.query, archive.into())
-                .await?;
+        if is_disconnected {
+            agent.engines.local().disconnect("bridge", id).await?;
         }
+        copy_uploads(agent, id, container).await?;
         Ok(warnings)
     };
     let created = created.await;
@@ -98,6 +95,20 @@ pub(super) async fn create(
         }
     }
     created
+}
+
+async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
+    for upload in container.uploads.iter().flat_map(|uploads| uploads.iter()) {
+        let archive = STANDARD
+            .decode(&upload.archive)
+            .map_err(|error| ClusterError::internal("reading copied files", &error))?;
+        agent
+            .engines
+            .local()
+            .upload(id, &upload.query, archive.into())
+            .await?;
+    }
+    Ok(())
 }
 
 /// The references of a moved container that no longer lead to the containers that they meant.
@@ -116,13 +127,14 @@ async fn outdated_references<'a>(
     Ok(replacements)
 }
 
-/// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken
-/// and no container has a fixed one.
+/// Has a host make a network under the id that it has elsewhere: with the same addresses, or with others where those are taken,
+/// unless it `keeps_subnet`.
 pub(crate) async fn ensure_network(
     agent: &AgentState,
     on: &str,
     id: &str,
     body: &Value,
+    keeps_subnet: bool,
 ) -> Result<(), ClusterError> {
     let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.on(on));
     if engine.network(id).await?.is_some() || engine.create_network(id, body).await.is_ok() {
@@ -142,11 +154,7 @@ pub(crate) async fn ensure_network(
         }
     }
     let mut body = body.clone();
-    if !needs_subnet(
-        &agent.store.snapshot(),
-        id,
-        body["Name"].as_str().unwrap_or_default(),
-    ) {
+    if !keeps_subnet {
         body["IPAM"] = Value::Null;
     }
     // Another host may not have what stands in the way here.

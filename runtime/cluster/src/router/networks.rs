@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_scheduler::is_fixed_endpoint;
 use berth_wire::cluster::{Availability, Inventory};
 use serde_json::Value;
 
@@ -61,7 +62,8 @@ impl Router {
                     self.store.view.borrow().host_name(&host)
                 )));
             }
-            ensure_network(&self.agent, &host, network_id, &network_body(&here)).await?;
+            let keeps_subnet = is_fixed_endpoint(&request["EndpointConfig"]);
+            ensure_network(&self.agent, &host, network_id, &network_body(&here), keeps_subnet).await?;
             remove_if_unused(&self.agent, network_id).await;
         }
         self.change((host, &id), head.target.clone(), body, done).await

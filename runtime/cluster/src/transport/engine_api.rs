@@ -194,6 +194,15 @@ impl Engine<'_> {
             .map(drop)
     }
 
+    pub(crate) async fn disconnect(self, network: &str, container: &str) -> Result<(), ClusterError> {
+        self.post(
+            &format!("/networks/{network}/disconnect"),
+            &json!({ "Container": container }),
+        )
+        .await
+        .map(drop)
+    }
+
     pub(crate) async fn remove_network(self, id: &str) -> Result<(), ClusterError> {
         self.delete(&format!("/networks/{id}")).await
     }

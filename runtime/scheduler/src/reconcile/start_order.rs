@@ -74,8 +74,11 @@ impl Agent<'_> {
 
     /// A dependency that has ended or is unhealthy holds nothing up.
     pub(super) fn may_start(&self, state: &State, local: &Local, id: &str, container: &Container) -> bool {
-        let is_started =
-            |other: Entry<'_>| self.has_instance(local, other) && !local.is_due(other.0, other.1);
+        let is_started = |other: Entry<'_>| {
+            self.has_instance(local, other)
+                && !local.is_due(other.0, other.1)
+                && !local.is_interrupted(other.0, other.1)
+        };
         let is_starting = |id: &str| {
             let observed = local
                 .instances

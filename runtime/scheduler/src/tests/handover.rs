@@ -317,6 +317,34 @@ fn an_aborted_move_starts_no_container_that_has_ended_by_itself() {
 }
 
 #[test]
+fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_stopped() {
+    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    cluster.make("c", Availability::Pause);
+    cluster.run(&on("db", "a"));
+    let mut side = on("side", "a");
+    side.requirements.ties.insert(Tie::Container("db".to_owned()));
+    cluster.run(&side);
+    cluster.stalled.insert("a");
+    drain(&mut cluster);
+    cluster.act("a");
+    cluster.observed("a", "db").run_state = RunState::Running;
+    cluster.lose(&["b"]);
+    let steps = cluster.next_steps("a");
+    assert!(
+        steps.iter().all(|(_, step)| *step != crate::Step::Start),
+        "{steps:?}"
+    );
+    cluster.observed("a", "db").run_state = RunState::Ended;
+    cluster.stalled.clear();
+    cluster.wait(0);
+    assert!(
+        cluster
+            .steps
+            .ends_with(&["a Start db".to_owned(), "a Start side".to_owned()])
+    );
+}
+
+#[test]
 fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.run(&on("web", "a"));
