@@ -93,12 +93,12 @@ fn choose<F: Files, I: SavedSnapshots<Error = F::Error>>(
     let mut kept = replay.after(newest.as_ref().map(|(mark, _)| mark));
     if kept.is_err()
         && let Some(salvaged) = unreadable
-            .first()
-            .and_then(|(position, _)| snapshots.salvage(*position))
+            .iter()
+            .find_map(|(position, _)| snapshots.salvage(*position))
+        && let Ok(after) = replay.after(Some(&salvaged.0))
     {
-        unreadable.remove(0);
-        kept = replay.after(Some(&salvaged.0));
-        newest = Some(salvaged);
+        unreadable.retain(|(position, _)| *position > (salvaged.0.index, salvaged.0.term));
+        (newest, kept) = (Some(salvaged), Ok(after));
     }
     match kept {
         Ok(kept) => {

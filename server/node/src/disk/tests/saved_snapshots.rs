@@ -426,3 +426,17 @@ fn a_snapshot_that_an_earlier_version_has_read_in_place_is_the_last_resort() {
     });
     assert!(rewritten.get() > 0, "sled has rewritten none");
 }
+
+#[test]
+fn a_rewritten_snapshot_stands_in_for_a_newer_one_that_is_damaged() {
+    let scratch = Scratch::new();
+    two_snapshots(&scratch);
+    damage_database(&scratch, 200);
+    // So it is after the next start: sled's new page table is not in the manifest, and was removed.
+    let image = scratch.snapshot(100, 1).join("image");
+    let table = names(&image).into_iter().find(|name| name.starts_with("snap."));
+    std::fs::remove_file(image.join(table.unwrap())).unwrap();
+    let recovered = scratch.recovered();
+    check_snapshot(&recovered, 100);
+    assert_eq!(recovered.entries, entries(101..=300, 1));
+}
