@@ -113,3 +113,25 @@ fn a_single_container_that_has_just_started_outlives_a_leave() {
     hosts.berth(0, &["leave"]).ok();
     assert_eq!(own.ok(&["wait", "one"]), "0");
 }
+
+#[test]
+fn a_start_that_is_refused_in_an_outage_does_not_keep_a_single_container_down() {
+    let mut hosts = crate::cluster(2);
+    let own = hosts.docker(1).remove(0);
+    crate::only_on(&hosts, 1, || {
+        sleeper(&door(&hosts, 0), "one", SINGLE).ok();
+    });
+    door(&hosts, 0).ok(&["node", "update", "--availability", "pause", "host0"]);
+    let expect_state = |state: &str| {
+        until(state, PATIENCE, || {
+            (own.ok(&["inspect", "-f", "{{.State.Status}}", "one"]) == state).then_some(())
+        });
+    };
+    hosts.process(0).kill();
+    expect_state("restarting");
+    for command in ["start", "restart"] {
+        own.run(&[command, "one"]).refused("has not confirmed");
+    }
+    hosts.begin(0, "host0");
+    expect_state("running");
+}

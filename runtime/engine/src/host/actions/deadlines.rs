@@ -12,7 +12,7 @@ use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 impl Actions {
     /// The deadline with which a container starts, if it has one.
-    pub(super) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
+    pub(crate) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         let deadline = self.shared.gate.as_ref().and_then(|gate| gate.deadline(id));
         if deadline.is_some_and(|deadline| deadline <= since_boot()) {
             return Err(LaunchFailure {

@@ -38,6 +38,14 @@ impl EventLoop {
         {
             return self.refuse_start(&id, failure, reply);
         }
+        // A start that fails would end the attempts of a container that waits for the cluster.
+        if starts
+            && change != Change::StartByPolicy
+            && self.containers[&id].container.run.status == Status::Restarting
+            && let Err(failure) = self.actions.deadline(&id)
+        {
+            return self.refuse_start(&id, Failure::Launch(failure), reply);
+        }
         if change == Change::StartByPolicy && !self.take_due(&id) {
             return drop(reply.send(Ok(Outcome::AlreadyThere)));
         }
