@@ -126,6 +126,25 @@ fn a_container_that_no_host_can_create_is_listed_and_removed() {
 }
 
 #[test]
+fn a_stop_ends_the_attempts_to_start_a_container_that_has_failed_over() {
+    let mut hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    run_on_last(&docker, 2, &["web"], "--stop-signal KILL -p 8000:80");
+    expect_why(&hosts, 0, "web", "keeps its image ready");
+    let program = hosts
+        .lan
+        .on(0, || std::net::TcpListener::bind("0.0.0.0:8000").unwrap());
+    hosts.power_off(1);
+    expect_why(&hosts, 0, "web", "tries again");
+    docker.ok(&["stop", "web"]);
+    drop(program);
+    expect_why(&hosts, 0, "web", "only running containers");
+    assert!(!hosts.berth(0, &["why", "web"]).stdout.contains("tries again"));
+    assert!(running_on(&hosts, 0).is_empty());
+    docker.ok(&["start", "web"]);
+}
+
+#[test]
 fn no_start_of_its_host_undoes_a_stop() {
     let mut hosts = cluster(2);
     let docker = door(&hosts, 0);
@@ -265,13 +284,15 @@ fn a_removed_network_does_not_come_back_with_the_host_that_it_failed_over_from()
 }
 
 #[test]
-fn a_host_that_is_lost_right_after_a_rename_is_listed_with_the_new_name() {
+fn a_host_that_is_lost_right_after_a_command_is_listed_with_its_result() {
     let mut hosts = cluster(2);
     let docker = door(&hosts, 0);
-    run_on_last(&docker, 2, &["before"], "-v data:/data");
+    run_on_last(&docker, 2, &["before", "gone"], "-v data:/data");
     docker.ok(&["rename", "before", "after"]);
+    docker.ok(&["rm", "-f", "gone"]);
     hosts.process(1).kill();
     assert_eq!(docker.ok(&["ps", "-a", "--format", "{{.Names}}"]), "after");
+    docker.ok(&["create", "--name", "gone", "app", "true"]);
 }
 
 #[test]

@@ -230,7 +230,7 @@ impl<'a> Demand<'a> {
                 .and_then(|request| request.create["Labels"][rule.key()].as_str());
             container_references(is_of_names, id, one.name(), label)
         });
-        let own = account.status.into_iter().flat_map(|status| &status.containers);
+        let own = ledger.state.listed_on(&account.host.id);
         let own = own
             .filter(|one| !ledger.state.containers.contains_key(&one.id))
             .flat_map(|one| {

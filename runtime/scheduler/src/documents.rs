@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::{HostSettings, Reserved};
+use berth_wire::cluster::{HostSettings, HostStatus, Reserved};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -236,6 +236,33 @@ pub struct Upload {
     pub query: String,
     /// The archive, in base64.
     pub archive: String,
+}
+
+/// The status of a host as the store has it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct StoredStatus {
+    /// What the host has.
+    #[serde(flatten)]
+    pub host: HostStatus,
+    /// The short ids of its containers that the cluster has placed. Their own documents are newer than the status.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub placed: BTreeSet<String>,
+}
+
+impl StoredStatus {
+    /// The form of an id in [`Self::placed`].
+    #[must_use]
+    pub fn short_id(id: &str) -> &str {
+        id.get(..12).unwrap_or(id)
+    }
+}
+
+impl std::ops::Deref for StoredStatus {
+    type Target = HostStatus;
+
+    fn deref(&self) -> &HostStatus {
+        &self.host
+    }
 }
 
 /// What does not work on a host.

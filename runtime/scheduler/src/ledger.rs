@@ -59,9 +59,9 @@ pub(crate) fn hosts_of(container: &Container) -> impl Iterator<Item = &str> {
 
 impl<'a> Account<'a> {
     pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
-        let status = state.status.get(&host.id).map(|status| &**status);
+        let status = state.status.get(&host.id).map(|status| &status.host);
         let own = status.map(|status| &status.inventory.reserved);
-        let containers = status.into_iter().flat_map(|status| &status.containers);
+        let containers = state.listed_on(&host.id);
         let running =
             containers.filter(|one| one.state == "running" && !state.containers.contains_key(&one.id));
         let ports = own.into_iter().flat_map(|own| &own.ports);

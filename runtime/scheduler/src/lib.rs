@@ -35,8 +35,8 @@ mod tests;
 pub use choice::meets_constraints;
 pub use documents::{
     AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Image, Order, Pin,
-    Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, Tie,
-    Upload,
+    Placement, Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings,
+    StoredStatus, Tie, Upload,
 };
 pub use explain::{explain, explain_rejection};
 pub use group::{bound_on, dependencies_on};
@@ -48,4 +48,4 @@ pub use reconcile::{Agent, Instance, Local, Step, is_superseded, may_run};
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
 pub use state::{Container, ContainerState, State, Stored};
-pub use writes::{fence, order, release, retire, submit, upload, withdraw};
+pub use writes::{cancel_start, fence, order, release, retire, submit, upload, withdraw};

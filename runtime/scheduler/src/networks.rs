@@ -14,17 +14,16 @@ pub fn is_fixed_endpoint(endpoint: &Value) -> bool {
 }
 
 fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
-    let requested = || Some(&container.request.as_ref()?.create["NetworkingConfig"]["EndpointsConfig"]);
-    let endpoints = container
-        .observed()
-        .map(|observed| &observed.changes["endpoints"]);
-    let mut endpoints = endpoints
-        .or_else(requested)
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten();
-    endpoints.any(|(network, endpoint)| {
-        (network == name || id.starts_with(network)) && is_fixed_endpoint(endpoint)
+    if let Some(observed) = container.observed() {
+        return is_fixed_endpoint(&observed.changes["endpoints"][name]);
+    }
+    // A request may name a network by its id, whole or short.
+    container.request.as_ref().is_some_and(|request| {
+        let endpoints = &request.create["NetworkingConfig"]["EndpointsConfig"];
+        let references = [name, id, id.get(..12).unwrap_or(id)];
+        references
+            .iter()
+            .any(|reference| is_fixed_endpoint(&endpoints[*reference]))
     })
 }
 

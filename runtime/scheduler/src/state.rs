@@ -6,13 +6,15 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, HostStatus, Strategy};
+use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, Strategy};
+use berth_wire::docker::ContainerSummary;
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
     AWAY, ContainerStatus, Eviction, Failure, HANDOVER_FACT, Handover, Health, HostFaults, Order, Placement,
-    Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, Upload,
+    Plan, Rejection, Report, Request, Requirements, Reschedule, Role, RunState, Settings, StoredStatus,
+    Upload,
 };
 
 /// A document with the index of the write that made it.
@@ -244,7 +246,7 @@ pub struct State {
     /// What each host is.
     pub hosts: OrdMap<String, Arc<HostDocument>>,
     /// What each host has.
-    pub status: OrdMap<String, Arc<HostStatus>>,
+    pub status: OrdMap<String, Arc<StoredStatus>>,
     /// The value of each lease.
     pub leases: OrdMap<String, String>,
     /// The key of the lease on which the services of a host hang.
@@ -294,7 +296,7 @@ impl State {
         let id = rest.to_owned();
         match kind {
             "status" => {
-                let status = read::<HostStatus>(value, index).map(|stored| stored.value);
+                let status = read::<StoredStatus>(value, index).map(|stored| stored.value);
                 let is_same = status
                     .as_ref()
                     .zip(self.status.get(rest))
@@ -386,6 +388,16 @@ impl State {
     #[must_use]
     pub fn host_name<'a>(&'a self, host: &'a str) -> &'a str {
         self.hosts.get(host).map_or(host, |host| &host.name)
+    }
+
+    /// The containers in the last status of a host, without the placed ones that were removed since.
+    pub fn listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
+        self.status.get(host).into_iter().flat_map(|status| {
+            status.containers.iter().filter(|one| {
+                !status.placed.contains(StoredStatus::short_id(&one.id))
+                    || self.containers.contains_key(&one.id)
+            })
+        })
     }
 
     /// Whether a host has reported an image.

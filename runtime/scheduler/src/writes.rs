@@ -3,7 +3,7 @@
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Order, Placement, Plan, Report, Request, Upload};
+use crate::documents::{Eviction, Health, Order, Placement, Plan, Report, Request, RunState, Upload};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -209,6 +209,28 @@ pub fn withdraw(id: &str) -> Transaction {
 #[must_use]
 pub fn retire(id: &str, container: &Container, with_volumes: bool) -> Transaction {
     Writes::default().retire_as(id, container, with_volumes).done()
+}
+
+/// Ends the attempts to start a container that has moved; none unless the last one has failed, so that no start is under way.
+#[must_use]
+pub fn cancel_start(id: &str, container: &Container) -> Option<Transaction> {
+    container.failed().filter(|_| container.is_taken())?;
+    let mut report = Report::clone(container.report.as_ref()?);
+    let observed = report.observed.as_mut()?;
+    (observed.run_state, observed.health) = (RunState::Ended, Health::Unchecked);
+    let plan = Plan {
+        starts: false,
+        waits: String::new(),
+        ..container.planned()
+    };
+    let mut writes = Writes::default();
+    // The placement's new index voids the failure, and what the scheduler has decided from the old plan.
+    writes
+        .if_unchanged(id, container)
+        .set(keys::container(id, "plan"), &plan)
+        .set(keys::container(id, "report"), &report)
+        .set(keys::container(id, "place"), &report.placement);
+    Some(writes.done())
 }
 
 /// Leaves a container to its host, which is about to leave the cluster.

@@ -82,6 +82,10 @@ impl Changes {
         let is_still_in =
             self.endpoints.contains_key(name) || self.networks.keys().any(|id| id.starts_with(name));
         if !is_still_in {
+            if name != "bridge" {
+                // They belonged to that network, and would mean something else in the default one.
+                body["HostConfig"]["Links"] = Value::Null;
+            }
             body["HostConfig"]["NetworkMode"] =
                 json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
         }
@@ -111,11 +115,11 @@ mod tests {
                 .map(|(a, b)| (a.to_owned(), b.to_owned()))
                 .into(),
         };
-        let asked = json!({ "Image": "app", "HostConfig": { "Memory": 5, "NetworkMode": "front",
+        let asked = json!({ "Image": "app", "HostConfig": { "Memory": 5, "NetworkMode": "front", "Links": ["db:sql"],
             "PortBindings": { "80/tcp": [{ "HostPort": "8080" }, { "HostIp": "127.0.0.1", "HostPort": "" }] } } });
         let mut body = asked.clone();
         changes.apply(&mut body, true);
-        let wanted = json!({ "Image": "app", "HostConfig": { "Memory": 7, "NetworkMode": "back", "PortBindings": {
+        let wanted = json!({ "Image": "app", "HostConfig": { "Memory": 7, "NetworkMode": "back", "Links": null, "PortBindings": {
             "80/tcp": [{ "HostPort": "8080" }, { "HostIp": "127.0.0.1", "HostPort": "4000" }], "53/udp": [{ "HostPort": "4001" }] } },
             "NetworkingConfig": { "EndpointsConfig": { "back": { "Aliases": ["db"] } } } });
         assert_eq!(body, wanted);

@@ -33,8 +33,7 @@ impl Cluster {
             [] => {
                 let view = joined.store.snapshot();
                 let rows = view.rows(&joined.identity.id).into_iter().map(|row| {
-                    let status = view.status.get(&row.host.id);
-                    let containers = status.iter().flat_map(|status| &status.containers);
+                    let containers = view.listed_on(&row.host.id);
                     // Commands and labels may have secrets.
                     let list = containers.map(|one| {
                         json!({ "id": one.id, "names": one.names, "image": one.image, "state": one.state,

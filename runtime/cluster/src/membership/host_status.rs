@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_discovery::follow::until_multiple_of;
+use berth_scheduler::StoredStatus;
 use berth_scheduler::keys::of as key;
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::cluster::{HostStatus, Inventory};
@@ -37,8 +38,12 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
     loop {
         let is_due = due <= Instant::now();
         let reporting = async {
+            // A record is written before its container is created, and removed after it.
+            let mut placed: BTreeSet<String> = agent.records.ids().into_iter().collect();
+            let containers = containers(&agent).await?;
+            placed.extend(agent.records.ids());
             let status = HostStatus {
-                containers: containers(&agent).await?,
+                containers,
                 load: load(),
                 memory_free: memory("MemAvailable:"),
                 time: now(),
@@ -60,7 +65,9 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
                 is_same && (!is_due || is_stored() && is_as_busy(reported, &status, memory("MemTotal:")))
             });
             if !is_reported {
-                let written = store.set(&key, &text_of(&status), &SetOptions::default()).await;
+                let written = store
+                    .set(&key, &text_of(&status, &placed), &SetOptions::default())
+                    .await;
                 written.map_err(|error| ClusterError::unavailable(error.chain()))?;
                 reported = Some(status);
             }
@@ -129,8 +136,17 @@ async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
 }
 
 /// With thousands of containers the labels go first, then the containers that do not run.
-fn text_of(status: &HostStatus) -> String {
-    let text = |status: &HostStatus| serde_json::to_string(status).unwrap_or_default();
+fn text_of(status: &HostStatus, placed: &BTreeSet<String>) -> String {
+    let text = |status: &HostStatus| {
+        let listed = status.containers.iter().filter(|one| placed.contains(&one.id));
+        let stored = StoredStatus {
+            placed: listed
+                .map(|one| StoredStatus::short_id(&one.id).to_owned())
+                .collect(),
+            host: status.clone(),
+        };
+        serde_json::to_string(&stored).unwrap_or_default()
+    };
     let whole = text(status);
     if whole.len() <= MAX_STATUS_BYTES {
         return whole;
@@ -175,7 +191,7 @@ mod tests {
             ..HostStatus::default()
         };
         for count in [0, 100, 2_000, 20_000] {
-            let text = text_of(&of(count));
+            let text = text_of(&of(count), &BTreeSet::new());
             assert!(text.len() <= MAX_STATUS_BYTES, "{count}: {}", text.len());
             let read: HostStatus = serde_json::from_str(&text).expect("a document");
             assert_eq!(read.containers.is_empty(), count == 0);

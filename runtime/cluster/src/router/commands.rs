@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Container, ContainerState, ContainerStatus, RunState, bound_on, retire};
+use berth_scheduler::{Container, ContainerState, ContainerStatus, RunState, bound_on, cancel_start, retire};
 use berth_wire::docker::ContainerInspect;
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -105,6 +105,11 @@ impl Router {
                 status = response.status;
             } else if !was_stopped && !has_left {
                 return Ok(respond(&response));
+            }
+            if let Some(cancel) = self.placed(&id).and_then(|one| cancel_start(&id, &one))
+                && self.store.write(&cancel).await == CommitOutcome::Applied
+            {
+                return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
             let is_stopped = |one: &Container| one.run_state() != RunState::Running;

@@ -124,8 +124,7 @@ impl Router {
         let view = self.store.view.borrow();
         let others = view.hosts.values().filter(|host| host.id != self.identity.id);
         let found = others
-            .filter_map(|host| Some((host, view.status.get(&host.id)?)))
-            .flat_map(|(host, status)| status.containers.iter().map(move |container| (host, container)))
+            .flat_map(|host| view.listed_on(&host.id).map(move |container| (host, container)))
             .filter(|(host, one)| {
                 fits(
                     &one.id,

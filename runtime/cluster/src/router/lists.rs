@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::{Container, RunState};
 use berth_wire::cluster::HostDocument;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -54,20 +55,52 @@ pub(super) fn names_node(head: &Head) -> bool {
     filters(head).contains_key("node")
 }
 
+/// The row of a placed container that no engine has listed.
+fn row_of(id: &str, one: &Container, status: &str) -> Option<Value> {
+    let request = one.request.as_ref()?;
+    Some(json!({
+        "Id": id, "Names": [format!("/{}", one.name())], "Image": request.image.name, "ImageID": request.image.id,
+        "Command": "", "Created": 0, "Ports": [], "Labels": request.create["Labels"], "State": "created", "Status": status,
+        "HostConfig": {}, "NetworkSettings": { "Networks": {} }, "Mounts": [],
+    }))
+}
+
 /// Rows for the placed containers that no engine has, because `host` has taken them over and not created them. They hold their names.
 fn uncreated(view: &View, host: &str) -> Vec<Value> {
     let rows = view.containers.iter().filter_map(|(id, one)| {
-        let report = one.report.as_ref().filter(|report| !report.is_created && report.observed.is_some())?;
-        let request = one.request.as_ref().filter(|_| report.placement.host == host)?;
+        one.report.as_ref().filter(|report| {
+            !report.is_created && report.observed.is_some() && report.placement.host == host
+        })?;
         let waits = one.plan.as_ref().map_or("", |plan| &plan.waits);
-        let status = if waits.is_empty() { "Moving".to_owned() } else { format!("Moving ({waits})") };
-        Some(json!({
-            "Id": id, "Names": [format!("/{}", one.name())], "Image": request.image.name, "ImageID": request.image.id,
-            "Command": "", "Created": 0, "Ports": [], "Labels": request.create["Labels"], "State": "created", "Status": status,
-            "HostConfig": {}, "NetworkSettings": { "Networks": {} }, "Mounts": [],
-        }))
+        let status = if waits.is_empty() {
+            "Moving".to_owned()
+        } else {
+            format!("Moving ({waits})")
+        };
+        row_of(id, one, &status)
     });
     rows.collect()
+}
+
+/// The containers of a host as the store has them. It records a command before the host's status has it.
+fn last_reported(view: &View, host: &str) -> Vec<Value> {
+    let mut rows: Vec<Value> = view.listed_on(host).map(|container| json!(container)).collect();
+    let is_created = |one: &Container| one.report.as_ref().is_some_and(|report| report.is_created);
+    let placed = view.containers.iter();
+    for (id, one) in placed.filter(|(_, one)| one.holder() == Some(host) && is_created(one)) {
+        if rows.iter().all(|row| row["Id"] != **id) {
+            rows.extend(row_of(id, one, ""));
+        }
+        if let Some(row) = rows.iter_mut().find(|row| row["Id"] == **id) {
+            row["Names"] = json!([format!("/{}", one.name())]);
+            row["State"] = json!(match one.run_state() {
+                RunState::Created => "created",
+                RunState::Running => "running",
+                RunState::Ended => "exited",
+            });
+        }
+    }
+    rows
 }
 
 /// The error of this host's engine, if it has one: the other engines would reject the request too.
@@ -156,22 +189,9 @@ impl Router {
         filters: &BTreeMap<String, Vec<String>>,
     ) -> Vec<Value> {
         let view = self.store.snapshot();
-        let status = view.status.get(&host.id);
         let silence = self.engines.silence(host);
-        let containers = status.iter().flat_map(|status| &status.containers);
-        let rows = containers.filter_map(|container| {
-            let mut row = serde_json::to_value(container).ok()?;
-            // The store records a `rename` before the host's status has it.
-            if let Some(placed) = view
-                .containers
-                .get(&container.id)
-                .filter(|one| one.observed().is_some())
-            {
-                row["Names"] = json!([format!("/{}", placed.name())]);
-            }
-            Some(row)
-        });
-        let mut rows: Vec<Value> = rows.filter(|row| merge::fits(row, all, filters)).collect();
+        let mut rows = last_reported(&view, &host.id);
+        rows.retain(|row| merge::fits(row, all, filters));
         for row in &mut rows {
             let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
             let plan = container

@@ -110,15 +110,16 @@ impl View {
 
     fn row(&self, host: &HostDocument, own: &str) -> HostRow {
         let status = self.status.get(&host.id);
-        let containers = status.map_or(&[][..], |status| &status.containers);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let running = containers.iter().filter(|container| container.state == "running");
+        let running = self
+            .listed_on(&host.id)
+            .filter(|container| container.state == "running");
         HostRow {
             host: host.clone(),
             is_own: host.id == own,
             silent: self.silent_for(&host.id).map(|silent| silent.as_secs()),
             running: count(running.count()),
-            containers: count(containers.len()),
+            containers: count(self.listed_on(&host.id).count()),
             load: status.map_or(0.0, |status| status.load),
             memory_free: status.map_or(0, |status| status.memory_free),
             has_vote: None,

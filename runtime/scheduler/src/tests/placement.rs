@@ -265,3 +265,14 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
     assert!(cluster.row("c0").reasons[0].ends_with("and 92 more"));
     assert_eq!(cluster.decide(), []);
 }
+
+#[test]
+fn a_removed_container_does_not_count_though_the_status_of_its_host_lists_it() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.run(&named("kept"));
+    let listed = ["kept", "removed", "own"].map(|id| serde_json::json!({ "Id": id }));
+    let status = serde_json::json!({ "containers": listed, "placed": ["kept", "removed"] });
+    cluster.set(&crate::keys::of("status", "a"), &status);
+    let ids: Vec<&str> = cluster.state.listed_on("a").map(|one| one.id.as_str()).collect();
+    assert_eq!(ids, ["kept", "own"]);
+}
