@@ -130,13 +130,16 @@ fn a_stop_ends_the_attempts_to_start_a_container_that_has_failed_over() {
     let mut hosts = cluster(2);
     let docker = door(&hosts, 0);
     run_on_last(&docker, 2, &["web"], "--stop-signal KILL -p 8000:80");
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    run_on_last(&docker, 2, &["client"], "--stop-signal KILL --link web");
+    expect_why(&hosts, 0, "client", "keeps its image ready");
     let program = hosts
         .lan
         .on(0, || std::net::TcpListener::bind("0.0.0.0:8000").unwrap());
     hosts.power_off(1);
     expect_why(&hosts, 0, "web", "tries again");
-    docker.ok(&["stop", "web"]);
+    for name in ["client", "web"] {
+        docker.ok(&["stop", name]);
+    }
     drop(program);
     expect_why(&hosts, 0, "web", "only running containers");
     assert!(!hosts.berth(0, &["why", "web"]).stdout.contains("tries again"));

@@ -9,7 +9,7 @@
 
 mod handover;
 mod report_order;
-mod start_order;
+pub(crate) mod start_order;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

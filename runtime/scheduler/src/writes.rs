@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use crate::documents::{Eviction, Health, Order, Placement, Plan, Report, Request, RunState, Upload};
 use crate::keys;
-use crate::state::{Container, Stored};
+use crate::reconcile::start_order::failed_dependency;
+use crate::state::{Container, State, Stored};
 
 /// Seconds after which an order is void that could not be carried out.
 const ORDER_TTL: u64 = 600;
@@ -211,10 +212,15 @@ pub fn retire(id: &str, container: &Container, with_volumes: bool) -> Transactio
     Writes::default().retire_as(id, container, with_volumes).done()
 }
 
-/// Ends the attempts to start a container that has moved; none unless the last one has failed, so that no start is under way.
+/// Ends the attempts to start a container that has moved; none unless it or one that it waits for has failed, so that no
+/// start is under way.
 #[must_use]
-pub fn cancel_start(id: &str, container: &Container) -> Option<Transaction> {
-    container.failed().filter(|_| container.is_taken())?;
+pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
+    let container = state
+        .containers
+        .get(id)
+        .filter(|one| one.is_taken() && (one.is_moving() || one.failed().is_some()))?;
+    let (failed_id, failed) = failed_dependency(state, id, container)?;
     let mut report = Report::clone(container.report.as_ref()?);
     let observed = report.observed.as_mut()?;
     (observed.run_state, observed.health) = (RunState::Ended, Health::Unchecked);
@@ -226,6 +232,7 @@ pub fn cancel_start(id: &str, container: &Container) -> Option<Transaction> {
     let mut writes = Writes::default();
     // The placement's new index voids the failure, and what the scheduler has decided from the old plan.
     writes
+        .if_placed(failed_id, failed)
         .if_unchanged(id, container)
         .set(keys::container(id, "plan"), &plan)
         .set(keys::container(id, "report"), &report)

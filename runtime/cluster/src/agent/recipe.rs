@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+/// The bodies that create networks, by their ids.
+type Networks = BTreeMap<String, Value>;
+
 /// What may differ from the request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -16,8 +19,8 @@ pub(super) struct Changes {
     pub(super) host_config: Value,
     /// The networks that it is in, by their names.
     pub(super) endpoints: BTreeMap<String, Value>,
-    /// Bodies that create those, by their ids.
-    pub(super) networks: BTreeMap<String, Value>,
+    /// The same networks.
+    pub(super) networks: Networks,
     /// The port of the host that the engine chose for a port of the container, as `32768/tcp`.
     pub(super) ports: BTreeMap<String, String>,
     /// The aliases of the links in the default network that `rm --link` has left; none if the request has no such links.
@@ -31,12 +34,12 @@ pub(super) fn alias(link: &str) -> &str {
 }
 
 impl Changes {
-    /// Brings the body of a request up to date.
-    pub(super) fn apply(&self, body: &mut Value, keeps_ports: bool) {
+    /// Brings the body of a request up to date. `requested` are the networks that it named.
+    pub(super) fn apply(&self, body: &mut Value, requested: &Networks, keeps_ports: bool) {
         for (name, value) in self.host_config.as_object().into_iter().flatten() {
             body["HostConfig"][name] = value.clone();
         }
-        self.apply_networks(body);
+        self.apply_networks(body, requested);
         let asked = body
             .pointer_mut("/HostConfig/Links")
             .and_then(Value::as_array_mut);
@@ -69,25 +72,33 @@ impl Changes {
         self.endpoints.is_empty() && body["HostConfig"]["NetworkMode"] == "bridge"
     }
 
-    fn apply_networks(&self, body: &mut Value) {
+    fn apply_networks(&self, body: &mut Value, requested: &Networks) {
         let mode = body["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
         if matches!(mode, "host" | "none") || mode.starts_with("container:") {
             return;
         }
-        let name = if matches!(mode, "" | "default") {
-            "bridge"
-        } else {
-            mode
+        // The mode is the name or the id of a network. The default one has another id on each host.
+        let by_name = requested.values().find(|network| network["Name"] == mode);
+        let by_id = || {
+            requested
+                .iter()
+                .find(|(id, _)| !mode.is_empty() && id.starts_with(mode))
         };
-        let is_still_in =
-            self.endpoints.contains_key(name) || self.networks.keys().any(|id| id.starts_with(name));
-        if !is_still_in {
+        let name = match by_name.or_else(|| by_id().map(|(_, network)| network)) {
+            Some(network) => network["Name"].as_str().unwrap_or_default(),
+            None if self.endpoints.contains_key(mode) => mode,
+            None => "bridge",
+        }
+        .to_owned();
+        if !self.endpoints.contains_key(&name) {
             if name != "bridge" {
                 // They belonged to that network, and would mean something else in the default one.
                 body["HostConfig"]["Links"] = Value::Null;
             }
             body["HostConfig"]["NetworkMode"] =
                 json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
+        } else if name == "bridge" && !matches!(mode, "" | "default") {
+            body["HostConfig"]["NetworkMode"] = json!(name);
         }
         let asked = body["NetworkingConfig"]["EndpointsConfig"].take();
         let mut endpoints = self.endpoints.clone();
@@ -117,17 +128,44 @@ mod tests {
         };
         let asked = json!({ "Image": "app", "HostConfig": { "Memory": 5, "NetworkMode": "front", "Links": ["db:sql"],
             "PortBindings": { "80/tcp": [{ "HostPort": "8080" }, { "HostIp": "127.0.0.1", "HostPort": "" }] } } });
+        let requested = [("f0".to_owned(), json!({ "Name": "front" }))].into();
         let mut body = asked.clone();
-        changes.apply(&mut body, true);
+        changes.apply(&mut body, &requested, true);
         let wanted = json!({ "Image": "app", "HostConfig": { "Memory": 7, "NetworkMode": "back", "Links": null, "PortBindings": {
             "80/tcp": [{ "HostPort": "8080" }, { "HostIp": "127.0.0.1", "HostPort": "4000" }], "53/udp": [{ "HostPort": "4001" }] } },
             "NetworkingConfig": { "EndpointsConfig": { "back": { "Aliases": ["db"] } } } });
         assert_eq!(body, wanted);
         let mut body = asked.clone();
-        changes.apply(&mut body, false);
+        changes.apply(&mut body, &requested, false);
         assert_eq!(
             body["HostConfig"]["PortBindings"],
             asked["HostConfig"]["PortBindings"]
         );
+    }
+
+    #[test]
+    fn a_network_is_known_by_its_name_before_its_id() {
+        // The mode, the network that the container is in, and the mode and whether it keeps its links afterwards.
+        for (mode, joined, wanted) in [
+            ("db", "back", ("back", false)),
+            ("db01", "back", ("db01", true)),
+            ("0123456789ab", "bridge", ("bridge", true)),
+            ("default", "bridge", ("default", true)),
+        ] {
+            let changes = Changes {
+                endpoints: [(joined.to_owned(), json!({}))].into(),
+                ..Changes::default()
+            };
+            let requested =
+                [("db01", "back"), ("ff", "db")].map(|(id, name)| (id.to_owned(), json!({ "Name": name })));
+            let mut body = json!({ "HostConfig": { "NetworkMode": mode, "Links": ["sql"] } });
+            changes.apply(&mut body, &requested.into(), false);
+            let host = &body["HostConfig"];
+            assert_eq!(
+                (host["NetworkMode"].as_str(), host["Links"].is_array()),
+                (Some(wanted.0), wanted.1),
+                "{mode}"
+            );
+        }
     }
 }

@@ -48,6 +48,7 @@ pub(super) async fn create(
             .map_err(|error| ClusterError::internal("reading what was changed of the container", &error))?;
         changes.apply(
             &mut body,
+            &request.networks,
             container.plan.as_ref().is_some_and(|plan| plan.keeps_ports),
         );
         is_disconnected = changes.is_disconnected(&body);

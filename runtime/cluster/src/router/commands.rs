@@ -106,7 +106,7 @@ impl Router {
             } else if !was_stopped && !has_left {
                 return Ok(respond(&response));
             }
-            if let Some(cancel) = self.placed(&id).and_then(|one| cancel_start(&id, &one))
+            if let Some(cancel) = cancel_start(&self.store.snapshot(), &id)
                 && self.store.write(&cancel).await == CommitOutcome::Applied
             {
                 return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));

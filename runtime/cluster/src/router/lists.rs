@@ -95,6 +95,8 @@ fn last_reported(view: &View, host: &str) -> Vec<Value> {
             row["Names"] = json!([format!("/{}", one.name())]);
             row["State"] = json!(match one.run_state() {
                 RunState::Created => "created",
+                RunState::Running if row["State"] == "paused" => "paused",
+                RunState::Running if row["State"] == "restarting" => "restarting",
                 RunState::Running => "running",
                 RunState::Ended => "exited",
             });

@@ -127,7 +127,7 @@ pub(super) fn fits(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String
         let label = row["Labels"][name].as_str();
         label.is_some() && value.is_none_or(|value| label == Some(value))
     };
-    let is_running = row["State"] == "running";
+    let is_running = matches!(row["State"].as_str(), Some("running" | "paused" | "restarting"));
     (all || is_running || filters.contains_key("status"))
         && filters.iter().all(|(kind, wanted)| match kind.as_str() {
             "label" => wanted.iter().all(label),

@@ -26,11 +26,17 @@ fn conflict(name: &str, holder: &str) -> ClusterError {
     ClusterError::Conflict(berth_scheduler::Rejection::name_in_use(name, holder))
 }
 
-/// The cluster's container of this name.
+/// The cluster's container of this name. Of several requests for it, the oldest gets it.
 fn placed<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth_scheduler::Container)> {
     view.containers
         .iter()
-        .find(|(_, container)| container.name() == name)
+        .filter(|(_, container)| container.name() == name)
+        .min_by_key(|(_, container)| {
+            (
+                container.host().is_none(),
+                container.request.as_ref().map(|request| request.index),
+            )
+        })
 }
 
 impl Router {

@@ -58,6 +58,20 @@ fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
     visited.contains(target)
 }
 
+/// A container whose failure keeps this one from starting on their host; it may be this one.
+pub(crate) fn failed_dependency<'a>(
+    state: &'a State,
+    id: &'a str,
+    container: &'a Container,
+) -> Option<Entry<'a>> {
+    let mut others = state.containers.iter().map(|(id, other)| (id.as_str(), other));
+    others.find(|(other_id, other)| {
+        other.failed().is_some()
+            && other.host() == container.host()
+            && waits_for(state, (id, container), other_id)
+    })
+}
+
 impl Agent<'_> {
     /// Whether this host has the instance that a container's placement means.
     fn has_instance(&self, local: &Local, (id, container): Entry<'_>) -> bool {
