@@ -364,3 +364,29 @@ fn members_swap_their_addresses() {
     hosts.process(2).kill();
     put(&hosts, 0, "without", "the third");
 }
+
+#[test]
+fn a_member_finds_a_leader_that_has_got_a_new_address_at_the_same_time() {
+    let mut hosts = crate::cluster(3);
+    for at in [0, 1] {
+        hosts.process(at).kill();
+        crate::shell(
+            &hosts,
+            at,
+            &format!(
+                "ip addr flush dev eth0; ip addr add 192.0.2.{}/24 dev eth0",
+                at + 101
+            ),
+        );
+    }
+    hosts.begin(1, "host1");
+    until("host1 to lead", 2 * PATIENCE, || {
+        (hosts.berth(2, &["member", "move-leader", "host1"]).code == 0).then_some(())
+    });
+    hosts.begin(0, "host0");
+    until("the new address of host0", 2 * PATIENCE, || {
+        let is_back =
+            |row: &serde_json::Value| row["host"]["address"] == "192.0.2.101" && row["silent"].is_null();
+        listed(&hosts, 2).iter().any(is_back).then_some(())
+    });
+}

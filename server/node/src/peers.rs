@@ -99,6 +99,8 @@ pub(crate) struct Cluster {
     calls: Semaphore,
     /// What the other members say about themselves.
     heard: Mutex<BTreeMap<u64, Introduction>>,
+    /// The URLs that other members have for one that could not be reached.
+    looked_up: Mutex<BTreeMap<u64, Vec<String>>>,
     known_peers: KnownPeers,
     pub(crate) inbox: Inbox,
     callers: Callers,
@@ -142,6 +144,7 @@ impl Cluster {
             leavers: Mutex::default(),
             calls: Semaphore::new(call::MAX_CALLS),
             heard: Mutex::default(),
+            looked_up: Mutex::default(),
             known_peers,
             inbox: Inbox::new(wake),
             callers: Callers::default(),
@@ -245,6 +248,15 @@ impl Cluster {
 
     /// Where a member is reached.
     fn peer_urls(&self, id: u64) -> Vec<String> {
+        let mut urls = self.own_peer_urls(id);
+        let looked_up = locked(&self.looked_up).get(&id).cloned().unwrap_or_default();
+        let more: Vec<String> = looked_up.into_iter().filter(|url| !urls.contains(url)).collect();
+        urls.extend(more);
+        urls
+    }
+
+    /// The same without what other members have said of it.
+    fn own_peer_urls(&self, id: u64) -> Vec<String> {
         let roster = self.roster.load();
         let bare = Member::bare(id);
         let mut urls = self.completed(roster.members.get(&id).unwrap_or(&bare)).peer_urls;

@@ -1,10 +1,10 @@
 //! Who is in the cluster: the question of one who is about to join it, and the answer.
 
-use crate::peers::Cluster;
 use crate::peers::frame::{self, FrameError, Kind, Reason, Refuse, VERSIONS};
 use crate::peers::listener::{self, CallError};
 use crate::peers::sender::LinkError;
 use crate::peers::wire::{self, PeerStream};
+use crate::peers::{Cluster, locked};
 use crate::tls::Tls;
 use berth_replica::Member;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,33 @@ pub(crate) async fn ask(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo
         Ok(info) => info,
         Err(_) => Err(LinkError::Silent),
     }
+}
+
+/// Asks the members that can be reached where another one is. If it and this one have both got new addresses, neither can call the
+/// other, and without the leader this one does not read the new address in the log.
+pub(super) async fn look_up(cluster: Arc<Cluster>, id: u64) {
+    let (known, mut found) = (cluster.own_peer_urls(id), Vec::new());
+    for link in cluster
+        .links()
+        .values()
+        .filter(|link| link.id != id && link.is_up())
+    {
+        if let Some(url) = cluster.peer_urls(link.id).first()
+            && let Ok(info) = ask(url, cluster.tls.as_ref()).await
+            && info.cluster == cluster.identity.cluster
+        {
+            let member = info.members.into_iter().filter(|member| member.id == id);
+            found.extend(
+                member
+                    .flat_map(|member| member.peer_urls)
+                    .filter(|url| !known.contains(url)),
+            );
+        }
+    }
+    found.dedup();
+    let mut looked_up = locked(&cluster.looked_up);
+    looked_up.retain(|other, _| cluster.is_member(*other));
+    looked_up.insert(id, found);
 }
 
 async fn exchange(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {

@@ -4,7 +4,7 @@ use crate::clock::wall_ms;
 use crate::peers::frame::{self, Accept, FrameError, Kind, Reason, Refuse, Stream, VERSIONS};
 use crate::peers::outbox::{Outgoing, Outlet};
 use crate::peers::wire::{self, PeerStream};
-use crate::peers::{Cluster, Link, locked, room};
+use crate::peers::{Cluster, Link, inquiry, locked, room};
 use crate::tls::Refused;
 use berth_replica::{Input, MessageType, encode_message};
 use berth_wire::failure::chain;
@@ -23,6 +23,8 @@ const HELLO_TIME: Duration = Duration::from_secs(2);
 /// members do not call in step.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// How often the other members are asked for the address of one that cannot be reached.
+const INQUIRY_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the other side is asked whether it is there.
 const PING: Duration = Duration::from_millis(500);
 /// Without an answer for so long the connection is given up: one that broke without a word would keep its messages back in
@@ -88,6 +90,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: Stream, 
     let mut pause = FIRST_PAUSE;
     // The last connection was closed by the other host.
     let mut ended = false;
+    let mut next_inquiry = Instant::now() + INQUIRY_INTERVAL;
     loop {
         match connect(&cluster, &link, stream).await {
             Ok(socket) => {
@@ -115,6 +118,14 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: Stream, 
                 }
                 link.lost.store(true, Ordering::Relaxed);
                 link.log_trouble(&chain(&error));
+                if cluster.members_move
+                    && stream == Stream::Control
+                    && pause == LONGEST_PAUSE
+                    && next_inquiry <= Instant::now()
+                {
+                    next_inquiry = Instant::now() + INQUIRY_INTERVAL;
+                    tokio::spawn(inquiry::look_up(Arc::clone(&cluster), link.id));
+                }
             }
         }
         if discard(&cluster, &link, &mut outlet, jittered(pause))
