@@ -285,6 +285,10 @@ fn a_container_that_moves_without_a_network_can_join_one_later() {
     docker.ok(&["network", "disconnect", "bridge", "web"]);
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(networks(), "0");
+    hosts.docker(1)[0].ok(&["network", "create", "far"]);
+    docker
+        .run(&["network", "connect", "far", "web"])
+        .refused("network far is on host1");
     docker.ok(&["network", "connect", "bridge", "web"]);
     assert_eq!(networks(), "1");
 }

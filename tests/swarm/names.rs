@@ -241,6 +241,16 @@ fn an_image_that_a_host_has_without_a_name_counts_for_moves_and_removals() {
     });
     docker.ok(&["rmi", "site"]);
     assert_ne!(second.run(&["image", "inspect", &new]).code, 0);
+    // Only the copy of host0 goes.
+    let kept = first.ok(&["commit", "-c", "ENV NEW=2", "base", "old-name"]);
+    docker.ok(&["node", "update", "--availability", "active", "host0"]);
+    docker.ok(&["run", "--rm", "-e", "constraint:node==host1", "old-name", "true"]);
+    second.ok(&["tag", &kept, "new-name"]);
+    assert!(
+        !docker
+            .ok(&["rmi", "old-name"])
+            .contains(&format!("Deleted: {kept}"))
+    );
 }
 
 #[test]

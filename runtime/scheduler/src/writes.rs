@@ -1,11 +1,13 @@
 //! Transactions: how they are put together, and those that the host writes which a client has asked.
 
+use std::collections::BTreeSet;
+
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
 use crate::documents::{Eviction, Health, Order, Placement, Plan, Report, Request, RunState, Upload};
 use crate::keys;
-use crate::reconcile::start_order::failed_dependency;
+use crate::reconcile::start_order::chain_from_failure;
 use crate::state::{Container, State, Stored};
 
 /// Seconds after which an order is void that could not be carried out.
@@ -216,11 +218,8 @@ pub fn retire(id: &str, container: &Container, with_volumes: bool) -> Transactio
 /// start is under way.
 #[must_use]
 pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
-    let container = state
-        .containers
-        .get(id)
-        .filter(|one| one.is_taken() && (one.is_moving() || one.failed().is_some()))?;
-    let (failed_id, failed) = failed_dependency(state, id, container)?;
+    let container = state.containers.get(id).filter(|one| one.is_taken())?;
+    let chain = chain_from_failure(state, (id, container), &mut BTreeSet::new())?;
     let mut report = Report::clone(container.report.as_ref()?);
     let observed = report.observed.as_mut()?;
     (observed.run_state, observed.health) = (RunState::Ended, Health::Unchecked);
@@ -230,9 +229,11 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
         ..container.planned()
     };
     let mut writes = Writes::default();
+    for (id, other) in chain {
+        writes.if_placed(id, other);
+    }
     // The placement's new index voids the failure, and what the scheduler has decided from the old plan.
     writes
-        .if_placed(failed_id, failed)
         .if_unchanged(id, container)
         .set(keys::container(id, "plan"), &plan)
         .set(keys::container(id, "report"), &report)

@@ -78,6 +78,8 @@ impl Changes {
             return;
         }
         // The mode is the name or the id of a network. The default one has another id on each host.
+        let is_default = matches!(mode, "" | "default");
+        let is_id = mode.len() >= 12 && mode.bytes().all(|digit| digit.is_ascii_hexdigit());
         let by_name = requested.values().find(|network| network["Name"] == mode);
         let by_id = || {
             requested
@@ -86,8 +88,9 @@ impl Changes {
         };
         let name = match by_name.or_else(|| by_id().map(|(_, network)| network)) {
             Some(network) => network["Name"].as_str().unwrap_or_default(),
-            None if self.endpoints.contains_key(mode) => mode,
-            None => "bridge",
+            None if is_default || is_id && !self.endpoints.contains_key(mode) => "bridge",
+            // It was created after the container.
+            None => mode,
         }
         .to_owned();
         if !self.endpoints.contains_key(&name) {
@@ -97,7 +100,7 @@ impl Changes {
             }
             body["HostConfig"]["NetworkMode"] =
                 json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
-        } else if name == "bridge" && !matches!(mode, "" | "default") {
+        } else if !is_default {
             body["HostConfig"]["NetworkMode"] = json!(name);
         }
         let asked = body["NetworkingConfig"]["EndpointsConfig"].take();
@@ -148,7 +151,8 @@ mod tests {
         // The mode, the network that the container is in, and the mode and whether it keeps its links afterwards.
         for (mode, joined, wanted) in [
             ("db", "back", ("back", false)),
-            ("db01", "back", ("db01", true)),
+            ("db01", "back", ("back", true)),
+            ("late", "bridge", ("bridge", false)),
             ("0123456789ab", "bridge", ("bridge", true)),
             ("default", "bridge", ("default", true)),
         ] {

@@ -79,16 +79,33 @@ impl Router {
                 }
             }
         }
-        match removed {
-            Some(removed) => {
-                for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
-                    self.remove_unnamed_copies(id).await;
-                }
-                Route::json(&removed)
-            }
-            // This host's engine says that there is none.
-            None => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
+        // This host's engine says that there is none.
+        let Some(mut removed) = removed else {
+            return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        };
+        for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
+            self.remove_unnamed_copies(id).await;
         }
+        for id in holders
+            .iter()
+            .map(|(_, image)| &image.id)
+            .collect::<BTreeSet<_>>()
+        {
+            if removed.iter().any(|item| item["Deleted"] == **id) && self.is_kept(id, is_asked).await {
+                removed.retain(|item| item["Deleted"] != **id);
+            }
+        }
+        Route::json(&removed)
+    }
+
+    /// Whether a host still has an image, under another name.
+    async fn is_kept(self: &Arc<Self>, id: &str, is_asked: impl Fn(&str) -> bool) -> bool {
+        let responses = self
+            .ask_some(&image_path(id, "json"), is_asked, RESPONSE_TIMEOUT)
+            .await;
+        responses
+            .iter()
+            .any(|(_, response)| response.as_ref().is_ok_and(|one| one.status.is_success()))
     }
 
     /// Placement copies an image without its name if that means another image on the host. An engine keeps one that is in use.

@@ -40,6 +40,9 @@ impl Router {
         } else {
             "disconnected"
         };
+        if done == "connected" {
+            self.check_network_host(network, &host, reference).await?;
+        }
         if host == self.identity.id {
             return self.change((host, &id), head.target.clone(), body, done).await;
         }
@@ -67,6 +70,28 @@ impl Router {
             remove_if_unused(&self.agent, network_id).await;
         }
         self.change((host, &id), head.target.clone(), body, done).await
+    }
+
+    /// Refuses a network that is neither on the container's host nor here, but on another host: `network ls` shows it.
+    async fn check_network_host(
+        self: &Arc<Self>,
+        network: &str,
+        host: &str,
+        container: &str,
+    ) -> Result<(), ClusterError> {
+        if !is_user_network(network) || self.engines.on(host).network(network).await?.is_some() {
+            return Ok(());
+        }
+        let holder = self.find_network(network).await;
+        if holder == self.identity.id {
+            return Ok(());
+        }
+        let view = self.store.snapshot();
+        Err(ClusterError::bad_request(format!(
+            "network {network} is on {}, and {container} is on {}: a bridge network is on one host",
+            view.host_name(&holder),
+            view.host_name(host)
+        )))
     }
 
     /// The twin of an empty Compose network that has the project's containers, and its host. An `up` makes an empty twin when it

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Agent, Local};
-use crate::documents::{Health, Tie};
+use crate::documents::{Health, RunState, Tie};
 use crate::state::{Container, State};
 
 /// A container with its id.
@@ -58,18 +58,26 @@ fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
     visited.contains(target)
 }
 
-/// A container whose failure keeps this one from starting on their host; it may be this one.
-pub(crate) fn failed_dependency<'a>(
+/// The containers from one that has failed up to this one, each of which waits for the one before; none if no failure holds it up.
+pub(crate) fn chain_from_failure<'a>(
     state: &'a State,
-    id: &'a str,
-    container: &'a Container,
-) -> Option<Entry<'a>> {
-    let mut others = state.containers.iter().map(|(id, other)| (id.as_str(), other));
-    others.find(|(other_id, other)| {
-        other.failed().is_some()
-            && other.host() == container.host()
-            && waits_for(state, (id, container), other_id)
-    })
+    (id, container): Entry<'a>,
+    visited: &mut BTreeSet<&'a str>,
+) -> Option<Vec<Entry<'a>>> {
+    if container.failed().is_some() {
+        return Some(vec![(id, container)]);
+    }
+    let is_due = container.is_moving() && container.run_state() == RunState::Running;
+    if !is_due || !visited.insert(id) {
+        return None;
+    }
+    let dependencies = dependencies(state, container).into_iter().map(|(entry, _)| entry);
+    let mut chain = named(state, container)
+        .chain(dependencies)
+        .filter(|(_, other)| other.host() == container.host())
+        .find_map(|other| chain_from_failure(state, other, visited))?;
+    chain.push((id, container));
+    Some(chain)
 }
 
 impl Agent<'_> {

@@ -357,3 +357,22 @@ fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
     cluster.wait(0);
     assert_eq!(cluster.running("web"), ["b"]);
 }
+
+#[test]
+fn a_start_is_cancelled_only_while_a_failure_holds_it_up() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("db", "a"));
+    for (name, below) in [("api", "db"), ("web", "api")] {
+        let mut request = on(name, "a");
+        request.requirements.ties.insert(Tie::Container(below.to_owned()));
+        cluster.run(&request);
+    }
+    cluster.unstartable.push(("b", "db"));
+    cluster.lose(&["a"]);
+    let cancel = |cluster: &Cluster, id| crate::cancel_start(&cluster.state, id);
+    let (of_api, of_web) = (cancel(&cluster, "api").unwrap(), cancel(&cluster, "web").unwrap());
+    assert!(cluster.write(&of_api));
+    // Its agent may be starting it now.
+    assert!(!cluster.write(&of_web));
+    assert_eq!(cancel(&cluster, "web"), None);
+}
