@@ -31,7 +31,9 @@ fn expect_ready(hosts: &Hosts, count: usize) {
 fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
     let old = run_on(&hosts, 3, "old");
-    run_on(&hosts, 1, "gone");
+    let gone = "--restart always -e constraint:node==~host2";
+    sleeper(&door(&hosts, 2), "gone", gone).ok();
+    expect_why(&hosts, 0, "gone", "keeps its image ready");
     for (name, port) in [("removed", 81), ("kept", 82)] {
         sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
         until("its registration", PATIENCE, || registered(&hosts, 0, name).pop());
@@ -67,7 +69,10 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
             "{restored:?}"
         );
     }
-    (0..3).for_each(|at| hosts.begin(at, &format!("host{at}")));
+    // The operator reaches the last member when its lease has ended.
+    (0..2).for_each(|at| hosts.begin(at, &format!("host{at}")));
+    crate::expect_lost(&hosts, 0, 2);
+    hosts.begin(2, "host2");
 
     (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));
     put(&hosts, 3, "later", "yes");
@@ -80,7 +85,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
             .then_some(())
     });
     assert_eq!((pid(&hosts, 3, "old"), pid(&hosts, 2, "new")), (old, new));
-    assert!(running_on(&hosts, 1).is_empty());
+    assert!(running_on(&hosts, 0).is_empty() && running_on(&hosts, 1).is_empty());
     run_on(&hosts, 0, "later");
 }
 

@@ -74,7 +74,7 @@ impl Timers {
         self.now >= end
     }
 
-    fn wake_at(&mut self, time: u64) {
+    pub(super) fn wake_at(&mut self, time: u64) {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 
