@@ -222,7 +222,11 @@ impl Cluster {
         } else {
             self.members()
         };
+        let heard_urls = |id| Some(locked(&self.heard).get(&id)?.member.peer_urls.clone());
         let known = members.into_iter().map(|member| MemberInfo {
+            heard_urls: heard_urls(member.id)
+                .filter(|_| self.members_move)
+                .unwrap_or_default(),
             id: member.id,
             name: member.name,
             peer_urls: member.peer_urls,

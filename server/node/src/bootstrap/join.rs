@@ -156,6 +156,7 @@ mod tests {
                     name: (*name).to_owned(),
                     peer_urls: vec![(*url).to_owned()],
                     client_urls: Vec::new(),
+                    heard_urls: Vec::new(),
                 })
                 .collect(),
             led: true,

@@ -42,6 +42,9 @@ pub(crate) struct MemberInfo {
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) client_urls: Vec<String>,
+    /// The peer URLs that it has given the member that was asked. Without a leader the membership cannot follow them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) heard_urls: Vec<String>,
 }
 
 impl From<MemberInfo> for Member {
@@ -79,7 +82,7 @@ pub(super) async fn look_up(cluster: Arc<Cluster>, id: u64) {
             let member = info.members.into_iter().filter(|member| member.id == id);
             found.extend(
                 member
-                    .flat_map(|member| member.peer_urls)
+                    .flat_map(|member| member.heard_urls.into_iter().chain(member.peer_urls))
                     .filter(|url| !known.contains(url)),
             );
         }

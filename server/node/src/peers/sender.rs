@@ -96,6 +96,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: Stream, 
             Ok(socket) => {
                 pause = FIRST_PAUSE;
                 link.log_recovery();
+                locked(&cluster.looked_up).remove(&link.id);
                 link.up(stream).store(true, Ordering::Relaxed);
                 let fed = feed(socket, &cluster, &link, stream, &mut outlet).await;
                 outlet.take_back();
