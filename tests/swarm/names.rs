@@ -371,3 +371,18 @@ fn an_empty_twin_of_its_network_does_not_split_a_project() {
     sleeper(&door(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();
     assert_eq!(host_of(&docker, "job"), 2);
 }
+
+#[test]
+fn a_twin_of_a_volume_has_its_options() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    docker.ok(&[
+        "volume",
+        "create",
+        "--opt=type=tmpfs",
+        "--opt=device=tmpfs",
+        "data",
+    ]);
+    let mounts = with_data(&docker, &["-e", "constraint:node==host1"], "cat /proc/mounts");
+    assert!(mounts.ok().contains(" /data tmpfs "), "{mounts:?}");
+}

@@ -79,7 +79,7 @@ impl Changes {
         }
         // The mode is the name or the id of a network. The default one has another id on each host.
         let is_default = matches!(mode, "" | "default");
-        let is_id = mode.len() >= 12 && mode.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let is_id = mode.bytes().all(|digit| digit.is_ascii_hexdigit());
         let by_name = requested.values().find(|network| network["Name"] == mode);
         let by_id = || {
             requested
@@ -153,7 +153,7 @@ mod tests {
             ("db", "back", ("back", false)),
             ("db01", "back", ("back", true)),
             ("late", "bridge", ("bridge", false)),
-            ("0123456789ab", "bridge", ("bridge", true)),
+            ("012345", "bridge", ("bridge", true)),
             ("default", "bridge", ("default", true)),
         ] {
             let changes = Changes {

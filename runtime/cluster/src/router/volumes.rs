@@ -287,9 +287,10 @@ impl Router {
             }
         };
         if let Some(volume) = template {
-            request
-                .volumes
-                .insert(name.to_owned(), pick(&volume, &["Name", "Driver", "Labels"]));
+            let mut body = pick(&volume, &["Name", "Driver", "Labels"]);
+            // They may say where its data belongs.
+            body["DriverOpts"] = volume["Options"].clone();
+            request.volumes.insert(name.to_owned(), body);
         }
         add(
             request,

@@ -67,17 +67,21 @@ pub(crate) fn chain_from_failure<'a>(
     if container.failed().is_some() {
         return Some(vec![(id, container)]);
     }
-    let is_due = container.is_moving() && container.run_state() == RunState::Running;
-    if !is_due || !visited.insert(id) {
+    if !container.is_moving() || !visited.insert(id) {
         return None;
     }
-    let dependencies = dependencies(state, container).into_iter().map(|(entry, _)| entry);
+    // One that is not to start holds others up only until it is created, and that waits only for those that it names.
+    let is_due = container.run_state() == RunState::Running;
+    let dependencies = dependencies(state, container)
+        .into_iter()
+        .filter(|_| is_due)
+        .map(|(entry, _)| entry);
     let mut chain = named(state, container)
         .chain(dependencies)
         .filter(|(_, other)| other.host() == container.host())
         .find_map(|other| chain_from_failure(state, other, visited))?;
     chain.push((id, container));
-    Some(chain)
+    (is_due || chain.iter().all(|(_, other)| !other.is_settled())).then_some(chain)
 }
 
 impl Agent<'_> {

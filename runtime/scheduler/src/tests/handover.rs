@@ -376,3 +376,22 @@ fn a_start_is_cancelled_only_while_a_failure_holds_it_up() {
     assert!(!cluster.write(&of_web));
     assert_eq!(cancel(&cluster, "web"), None);
 }
+
+#[test]
+fn a_start_is_cancelled_behind_a_stopped_container_that_cannot_be_created() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.run(&on("db", "a"));
+    for (name, below) in [("api", "db"), ("web", "api")] {
+        let mut request = on(name, "a");
+        request.requirements.ties.insert(Tie::Container(below.to_owned()));
+        cluster.run(&request);
+    }
+    cluster.broken.insert("b", 500);
+    cluster.lose(&["a"]);
+    for id in ["api", "web"] {
+        assert!(cluster.write(&crate::cancel_start(&cluster.state, id).unwrap()));
+    }
+    cluster.broken.clear();
+    cluster.wait(6_000);
+    assert!(cluster.running("db").contains(&"b") && !cluster.running("web").contains(&"b"));
+}
