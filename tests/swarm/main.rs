@@ -91,12 +91,21 @@ fn expect_voters(hosts: &Hosts, count: usize) {
     });
 }
 
-/// Starts so many hosts and makes one cluster of them.
+/// Starts so many hosts and makes one cluster of them. The first three are the store's members.
 fn cluster(count: u8) -> Hosts {
     berth_harness::need_root();
     let hosts = Hosts::start(&berth(), count);
-    hosts.join_all();
-    expect_voters(&hosts, if count < 3 { 1 } else { 3 });
+    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    let join: Vec<&str> = line.split_whitespace().skip(1).collect();
+    for at in 1..count {
+        hosts.berth(at, &join).ok();
+        if at == 2 {
+            expect_voters(&hosts, 3);
+        }
+    }
+    if count < 3 {
+        expect_voters(&hosts, 1);
+    }
     hosts
 }
 

@@ -6,7 +6,9 @@ pub(crate) mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_sdk::EtcdClient;
+use berth_discovery::follow::missing_at;
+use berth_scheduler::keys;
+use berth_sdk::{EtcdClient, KeysCall};
 use tokio::sync::watch;
 
 use crate::error::ClusterError;
@@ -56,6 +58,22 @@ impl ClusterStore {
         ))
     }
 
+    /// Whether a host belongs to the cluster. The view may not have a host that has just joined, so only a majority denies it.
+    pub(crate) async fn has_host(&self, id: &str) -> Result<bool, ClusterError> {
+        if self.snapshot().hosts.contains_key(id) {
+            return Ok(true);
+        }
+        let key = keys::of("hosts", id);
+        match self.writer.send(&KeysCall::get(&key, false, false, true)).await {
+            Ok(_) => Ok(true),
+            Err(failures) if missing_at(&failures).is_some() => Ok(false),
+            Err(failures) => Err(ClusterError::unavailable(format!(
+                "the hosts of the cluster cannot be read: {}",
+                failures.into_error().chain()
+            ))),
+        }
+    }
+
     /// Waits until something is found in the view; none after `limit`, or when the host has left.
     pub(crate) async fn until<T>(
         &self,
@@ -69,5 +87,48 @@ impl ClusterStore {
         });
         drop(tokio::time::timeout(limit, waiting).await);
         found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// The result of `has_host` with an empty view, and a store that gives this response.
+    async fn has_host_with(status: u16, body: &'static str) -> Option<bool> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while stream.read_line(&mut head).await.expect("a request") > 2 {}
+                assert!(
+                    head.contains("/hosts/new?") && head.contains("quorum=true"),
+                    "{head}"
+                );
+                let response = format!(
+                    "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                );
+                stream.write_all(response.as_bytes()).await.expect("a response");
+            }
+        });
+        let endpoints = berth_sdk::parse_endpoints(&url, None).expect("an endpoint");
+        let (store, _following) = ClusterStore::new(EtcdClient::new(endpoints).expect("a client"));
+        store.has_host("new").await.ok()
+    }
+
+    #[tokio::test]
+    async fn only_a_majority_says_that_a_host_does_not_belong_to_the_cluster() {
+        let found =
+            r#"{"action":"get","node":{"key":"/new","value":"{}","modifiedIndex":2,"createdIndex":2}}"#;
+        assert_eq!(has_host_with(200, found).await, Some(true));
+        let missing = r#"{"errorCode":100,"message":"Key not found","cause":"/new","index":2}"#;
+        assert_eq!(has_host_with(404, missing).await, Some(false));
+        let no_leader = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"","index":0}"#;
+        assert_eq!(has_host_with(500, no_leader).await, None);
     }
 }

@@ -109,7 +109,7 @@ impl PeerServer {
             Some(Purpose::Joining) => timeout(JOINING, self.serve_requests(stream, &caller))
                 .await
                 .map_err(|_| io::ErrorKind::TimedOut)?,
-            _ if !self.is_known(&caller) => Err(refused()),
+            _ if !self.is_known(&caller).await.map_err(io::Error::other)? => Err(refused()),
             Some(Purpose::Engine) => pipe(&mut stream, UnixStream::connect(&self.engine).await?).await,
             Some(Purpose::Store) => {
                 let store = *self.member.borrow();
@@ -123,12 +123,11 @@ impl PeerServer {
     }
 
     /// Whether the caller belongs to the cluster now. A host that was removed is out at once, whatever its certificate says.
-    fn is_known(&self, caller: &Caller) -> bool {
-        let view = self.store.view.borrow();
-        caller
-            .host
-            .as_ref()
-            .is_some_and(|(host, holds)| *holds && (!view.is_known || view.hosts.contains_key(host)))
+    async fn is_known(&self, caller: &Caller) -> Result<bool, ClusterError> {
+        let Some((host, true)) = &caller.host else {
+            return Ok(false);
+        };
+        Ok(!self.store.snapshot().is_known || self.store.has_host(host).await?)
     }
 
     async fn serve_requests(
@@ -172,7 +171,7 @@ impl PeerServer {
                 document(&join::admit(host, read(request).await?).await?)
             }
             // An old certificate is good for this: its host was away for longer than that holds.
-            (RENEW, Some((host, _))) if self.store.view.borrow().hosts.contains_key(host) => {
+            (RENEW, Some((host, _))) if self.store.has_host(host).await? => {
                 let renewal: join::Renewal = read(request).await?;
                 let text = self.authority()?.sign(host, &renewal.public_key)?;
                 document(&Granted { text })
@@ -185,11 +184,11 @@ impl PeerServer {
                 }
                 document(&is_other)
             }
-            (MEMBER, Some(_)) if self.is_known(caller) => {
+            (MEMBER, Some(_)) if self.is_known(caller).await? => {
                 self.upstreams.announced.send_replace(Some(read(request).await?));
                 document(&())
             }
-            (AUTHORITY_KEY, Some(_)) if self.is_known(caller) => {
+            (AUTHORITY_KEY, Some(_)) if self.is_known(caller).await? => {
                 let text = self.identity.folder.read(AUTHORITY_KEY_FILE)?;
                 document(&Granted { text })
             }
