@@ -104,16 +104,19 @@ fn has_passed(name: &str, finished: &Finished) -> bool {
     finished.code == 0 && finished.stdout.contains(&format!("--- PASS: {name} "))
 }
 
-/// Plays all, several at a time; those that failed.
-fn failing<'a>(suites: &Suites, names: &[&'a str]) -> BTreeSet<&'a str> {
+/// Runs all, several at a time, and returns those that failed. It prints the output of unexpected failures.
+fn failing<'a>(suites: &Suites, names: &[&'a str], exceptions: &BTreeSet<String>) -> BTreeSet<&'a str> {
     let (waiting, failed) = (Mutex::new(names.iter()), Mutex::new(BTreeSet::new()));
     let next = || waiting.lock().unwrap().next();
     std::thread::scope(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
                 while let Some(name) = next() {
-                    if !has_passed(name, &play(suites, name)) {
-                        println!("{name} failed");
+                    let finished = play(suites, name);
+                    if !has_passed(name, &finished) {
+                        if !exceptions.contains(*name) {
+                            println!("==== {name}\n{}{}", finished.stdout, finished.stderr);
+                        }
                         failed.lock().unwrap().insert(*name);
                     }
                 }
@@ -142,20 +145,7 @@ fn etcds_own_end_to_end_tests_pass() {
     assert!(names.len() >= wished.map_or(COUNT, |_| 1), "{names:?}");
 
     let exceptions = exceptions();
-    let mut failed = failing(&suites, &names);
-    // Their time limits are made for idle machines: who failed beside others gets one try alone.
-    failed.retain(|name| {
-        exceptions.contains(*name) || {
-            let again = play(&suites, name);
-            let passed = has_passed(name, &again);
-            if passed {
-                println!("{name} passed alone");
-            } else {
-                println!("==== {name}\n{}{}", again.stdout, again.stderr);
-            }
-            !passed
-        }
-    });
+    let failed = failing(&suites, &names, &exceptions);
     println!("{} of {} tests passed", names.len() - failed.len(), names.len());
     let expected = names.into_iter().filter(|name| exceptions.contains(*name));
     let expected: BTreeSet<&str> = expected.collect();
