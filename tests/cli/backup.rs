@@ -242,7 +242,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
     let stale = stale.to_str().unwrap();
     until("no quorum", LIMIT, || {
         let refused = berth().run(&["--endpoint", &urls[2], "backup", stale]);
-        (refused.code != 0 && refused.stderr.contains("no quorum")).then_some(())
+        (refused.code != 0 && refused.stderr.contains(": there is no quorum; ")).then_some(())
     });
     berth()
         .run(&["--endpoint", &urls[2], "backup", "--stale", stale])

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use berth_node::{BackupCheck, BackupHead, InitialCluster, Restore};
-use berth_sdk::BackupStream;
+use berth_sdk::{BackupStream, SdkError};
 
 use crate::args::{BackupArgs, Output, RestoreArgs};
 use crate::exit::{FAILED, Failure, Outcome, keys};
@@ -16,6 +16,17 @@ use crate::terminal::print;
 
 /// What is written between two syncs. One long sync at the end would hold up the log of a member on the same disk.
 const SYNC_BYTES: u64 = 4 << 20;
+
+/// A member that gives no backup says why in a JSON document.
+fn rejected(error: SdkError) -> Failure {
+    if let SdkError::Unexpected { endpoint, text, .. } = &error
+        && let Ok(document) = serde_json::from_str::<serde_json::Value>(text)
+        && let Some(message) = document["message"].as_str()
+    {
+        return Failure::new(FAILED, anyhow::anyhow!("{endpoint}: {message}"));
+    }
+    keys(error)
+}
 
 /// Takes a backup of a live member.
 pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) -> Outcome {
@@ -26,7 +37,7 @@ pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) 
     }
     let draft = TemporaryFile::new(file).with_context(|| format!("cannot make {}", file.display()));
     let draft = draft.map_err(|error| Failure::new(FAILED, error))?;
-    let stream = session.client().backup(args.stale).await.map_err(keys)?;
+    let stream = session.client().backup(args.stale).await.map_err(rejected)?;
     let from = stream.from.clone();
     let taken = take(stream, &draft)
         .await
