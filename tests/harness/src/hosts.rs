@@ -239,7 +239,7 @@ impl Hosts {
         clients(&self.path(at, "cluster.sock"), self.host(at).scratch.path())
     }
 
-    /// Makes one cluster of them all.
+    /// Makes one cluster of them all. The first three get the first members of the store.
     ///
     /// # Panics
     /// When a host does not join.
@@ -247,6 +247,12 @@ impl Hosts {
         let line = self.berth(0, &["up"]).ok().to_owned();
         let words: Vec<&str> = line.split_whitespace().skip(1).collect();
         for at in 1..u8::try_from(self.hosts.len()).unwrap() {
+            if at == 3 {
+                crate::until("three members", PATIENCE, || {
+                    let members = self.berth(0, &["member", "list"]).stdout;
+                    (members.matches("name=host").count() == 3).then_some(())
+                });
+            }
             self.berth(at, &words).ok();
         }
     }
