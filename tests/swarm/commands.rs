@@ -39,7 +39,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     docker.ok(&["stop", "started"]);
     hosts.docker(2)[0].ok(&["network", "create", "back"]);
     // The engine of host2 is still reached, and its reports reach no majority.
-    let cut = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
+    let cut = crate::CUT_FROM_STORE;
     shell(&hosts, 2, cut);
     let (stop, kill) = std::thread::scope(|scope| {
         let run = |line: &'static str| {

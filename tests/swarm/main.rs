@@ -91,23 +91,17 @@ fn expect_voters(hosts: &Hosts, count: usize) {
     });
 }
 
-/// Starts so many hosts and makes one cluster of them. The first three are the store's members.
+/// Starts so many hosts and makes one cluster of them.
 fn cluster(count: u8) -> Hosts {
     berth_harness::need_root();
     let hosts = Hosts::start(&berth(), count);
-    let line = hosts.berth(0, &["up"]).ok().to_owned();
-    let join: Vec<&str> = line.split_whitespace().skip(1).collect();
-    for at in 1..count {
-        hosts.berth(at, &join).ok();
-        if at == 2 {
-            expect_voters(&hosts, 3);
-        }
-    }
-    if count < 3 {
-        expect_voters(&hosts, 1);
-    }
+    hosts.join_all();
+    expect_voters(&hosts, if count < 3 { 1 } else { 3 });
     hosts
 }
+
+/// A shell line that cuts a member off from the other members, and leaves its other ports open.
+const CUT_FROM_STORE: &str = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
 
 /// Runs a shell line in the network of a host.
 fn shell(hosts: &Hosts, at: u8, line: &str) {

@@ -56,7 +56,7 @@ fn a_volume_name_leads_to_its_data_from_every_host() {
     };
     cached(&first, "host0").ok();
     let twin = cached(&first, "host2");
-    assert!(twin.code == 0 && twin.stderr.contains("an empty one"), "{twin:?}");
+    assert!(twin.code == 0 && twin.stderr.contains("a new one"), "{twin:?}");
     second
         .run(&["volume", "rm", "cache"])
         .refused("has a volume cache");
@@ -385,4 +385,17 @@ fn a_twin_of_a_volume_has_its_options() {
     ]);
     let mounts = with_data(&docker, &["-e", "constraint:node==host1"], "cat /proc/mounts");
     assert!(mounts.ok().contains(" /data tmpfs "), "{mounts:?}");
+}
+
+#[test]
+fn a_volume_that_a_host_could_not_report_gets_no_twin() {
+    let hosts = cluster(3);
+    crate::shell(&hosts, 1, crate::CUT_FROM_STORE);
+    expect_lost(&hosts, 0, 1);
+    hosts.docker(1)[0].ok(&["volume", "create", "data"]);
+    let docker = door(&hosts, 0);
+    docker
+        .run(&["volume", "create", "data"])
+        .refused("volume data is on host1");
+    with_data(&docker, &[], "true").refused("no host fits");
 }

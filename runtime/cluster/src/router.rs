@@ -346,6 +346,12 @@ impl Router {
         }) {
             return responses;
         }
+        self.ask_lost(target).await
+    }
+
+    /// Asks the other hosts that have no lease.
+    async fn ask_lost(self: &Arc<Self>, target: &str) -> Responses {
+        let view = self.store.snapshot();
         self.ask_some(
             target,
             |host| host != self.identity.id && view.is_lost(host),

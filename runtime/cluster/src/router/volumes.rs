@@ -59,6 +59,9 @@ impl Router {
         }
         let others = self.other_holders(&path, |inventory| inventory.volumes.contains(name));
         let mut others = self.rank_twins(name, others.await).await;
+        if others.is_empty() && (own.is_none() || is_placeholder) {
+            others = self.unreported_holders(&path).await;
+        }
         Ok(match own {
             None if others.is_empty() => Location::Nowhere,
             Some(volume) if is_placeholder && others.is_empty() => Location::Placeholder(volume),
@@ -69,6 +72,17 @@ impl Router {
             }
             None => Location::Hosts(others),
         })
+    }
+
+    /// Lost hosts that have a volume and could not report it. One that is cut off from the store may still respond.
+    async fn unreported_holders(self: &Arc<Self>, path: &str) -> Holders {
+        let responses = self.ask_lost(path).await.into_iter();
+        let found = responses.filter(|(_, response)| {
+            response
+                .as_ref()
+                .is_ok_and(|response| response.status.is_success())
+        });
+        found.map(|(host, _)| (host.id.clone(), Value::Null)).collect()
     }
 
     /// Twins in use come first, then those of silent hosts, which may be in use, then those with data, and then the oldest.
@@ -261,7 +275,7 @@ impl Router {
                     let view = self.store.view.borrow();
                     let (data, empty) = (view.host_name(&hosts[0]), view.host_name(&named));
                     warning = Some(format!(
-                        "volume {name} is on {data}; the constraint gives this container an empty one of that name on {empty}"
+                        "volume {name} is on {data}; the constraint gives this container a new one of that name on {empty}"
                     ));
                     template = Some(volumes.swap_remove(0)).filter(|volume| !volume.is_null());
                     hosts = vec![named];
