@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use berth_harness::{Hosts, until};
 
 use crate::{
-    PATIENCE, cluster, door, expect_key, expect_why, host_of, keys, listed, put, registered, running_on,
-    sleeper,
+    PATIENCE, cluster, door, expect_key, expect_why, host_of, keys, listed, only_on, put, registered,
+    running_on, sleeper,
 };
 
 /// Runs a container on a host, and returns its process id.
@@ -31,9 +31,14 @@ fn expect_ready(hosts: &Hosts, count: usize) {
 fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
     let old = run_on(&hosts, 3, "old");
-    let gone = "--restart always -e constraint:node==~host2";
-    sleeper(&door(&hosts, 2), "gone", gone).ok();
-    expect_why(&hosts, 0, "gone", "keeps its image ready");
+    // Of a member and of the gateway.
+    for (at, name) in [(2, "gone"), (3, "also-gone")] {
+        only_on(&hosts, at, || {
+            sleeper(&door(&hosts, at), name, "--restart always")
+        })
+        .ok();
+        expect_why(&hosts, 0, name, "keeps its image ready");
+    }
     for (name, port) in [("removed", 81), ("kept", 82)] {
         sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
         until("its registration", PATIENCE, || registered(&hosts, 0, name).pop());
@@ -44,7 +49,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     put(&hosts, 0, "key", "after");
     expect_key(&hosts, 3, "key", "after");
     let new = run_on(&hosts, 2, "new");
-    door(&hosts, 0).ok(&["rm", "-f", "gone"]);
+    door(&hosts, 0).ok(&["rm", "-f", "gone", "also-gone"]);
     hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
     let members = keys(&hosts, 0, "GET", "/v2/members", "").unwrap();
@@ -69,10 +74,18 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
             "{restored:?}"
         );
     }
-    // The operator reaches the last member when its lease has ended.
+    // The last member and the gateway are late.
+    hosts.lan.isolate(3);
     (0..2).for_each(|at| hosts.begin(at, &format!("host{at}")));
-    crate::expect_lost(&hosts, 0, 2);
+    let waits =
+        |at: u8| format!("waits for host host{at}: it has not been back since the store was restored");
+    expect_why(&hosts, 0, "gone", &waits(2));
     hosts.begin(2, "host2");
+    // The scheduler works again, and has not moved it.
+    run_on(&hosts, 1, "meanwhile");
+    door(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
+    expect_why(&hosts, 0, "also-gone", &waits(3));
+    hosts.lan.heal();
 
     (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));
     put(&hosts, 3, "later", "yes");

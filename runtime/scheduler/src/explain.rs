@@ -38,8 +38,8 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
                 && !is_arriving(state, container),
             reasons: plan.reasons,
             fail_over: fail_over.remove(id.as_str()).unwrap_or_default(),
-            waits: Some(plan.waits)
-                .filter(|waits| !waits.is_empty())
+            waits: state
+                .waits(container)
                 .or_else(|| progress(state, container))
                 .unwrap_or_default(),
             stays: if is_plan_current(state, container) {
@@ -105,6 +105,9 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
     let state = ledger.state;
     if let Some(bound) = group.bound() {
         return format!("it waits for that host: {bound}");
+    }
+    if group.is_awaited(state) {
+        return "it waits for that host, until the host is back or berth hosts rm has removed it".to_owned();
     }
     if !group.fails_over() {
         return "it waits for that host: only running containers with a restart policy move".to_owned();

@@ -96,6 +96,13 @@ impl<'a> Group<'a> {
         members.all(|member| member.container.is_settled() && member.placement.host == home)
     }
 
+    /// Its records come from a backup, and its host has not been back to correct them.
+    pub(crate) fn is_awaited(&self, state: &State) -> bool {
+        self.members
+            .iter()
+            .any(|member| state.awaited_host(member.container).is_some())
+    }
+
     pub(crate) fn fails_over(&self) -> bool {
         self.members.iter().any(Member::fails_over)
     }

@@ -40,8 +40,6 @@ pub struct Scheduler {
     term: Option<u64>,
     /// A term in which the outcome of a write is unknown.
     doubted: Option<u64>,
-    /// Until this time nothing fails over.
-    hold_end: u64,
     timers: Timers,
     /// The version of the state for which there was nothing to do.
     idle: Option<u64>,
@@ -58,7 +56,6 @@ impl Scheduler {
             },
             term: None,
             doubted: None,
-            hold_end: 0,
             timers: Timers::default(),
             idle: None,
         }
@@ -71,7 +68,7 @@ impl Scheduler {
             return Vec::new();
         }
         self.timers.begin(now);
-        let mut losses = self.timers.losses(state);
+        let losses = self.timers.losses(state);
         let own = state.scheduler.as_ref().filter(|role| *role.value == self.role);
         let term = own
             .map(|role| role.index)
@@ -81,15 +78,6 @@ impl Scheduler {
         let transactions = if !has_lease || !state.hosts.contains_key(&self.role.host) {
             Vec::new()
         } else if term.is_some() {
-            if now < self.hold_end {
-                self.timers.wake_at(self.hold_end);
-                losses.fresh = state
-                    .hosts
-                    .keys()
-                    .filter(|host| state.is_lost(host))
-                    .cloned()
-                    .collect();
-            }
             Round::new(state, &mut self.timers, losses).decide()
         } else if own.is_some() || self.is_its_turn(state) {
             let mut writes = Writes::default();
@@ -101,12 +89,6 @@ impl Scheduler {
         self.timers.end();
         self.idle = transactions.is_empty().then_some(state.version);
         transactions
-    }
-
-    /// Lets nothing fail over before this time.
-    pub fn hold_fail_overs(&mut self, end: u64) {
-        self.hold_end = end;
-        self.idle = None;
     }
 
     /// The outcome of one of the last transactions is unknown.

@@ -267,6 +267,8 @@ pub struct State {
     pub faults: OrdMap<String, Stored<HostFaults>>,
     /// Names that are about to be given.
     pub claimed_names: OrdMap<String, ()>,
+    /// Hosts whose records come from a backup, and that may not have corrected them yet.
+    pub restored: OrdMap<String, ()>,
 }
 
 /// What a newer berth writes in another way is as good as nothing.
@@ -333,6 +335,7 @@ impl State {
             }
             "refusals" => put(&mut self.rejections, id, read(value, index)),
             "names" => put(&mut self.claimed_names, id, value.map(drop)),
+            "restored" => put(&mut self.restored, id, value.map(drop)),
             _ => return,
         }
         self.version += 1;
@@ -368,6 +371,26 @@ impl State {
         self.leases.get(host).is_some_and(|lease| lease != AWAY) && self.hosts.contains_key(host)
     }
 
+    /// The host of a container that has not been back since a restore. Only it knows what became of the container after the backup.
+    pub(crate) fn awaited_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
+        let mut hosts = container.host().into_iter().chain(container.holder());
+        hosts.find(|host| {
+            self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host)
+        })
+    }
+
+    /// What a container waits for. After a restore the scheduler may be unable to write that into its plan.
+    #[must_use]
+    pub fn waits(&self, container: &Container) -> Option<String> {
+        if let Some(host) = self.awaited_host(container) {
+            let name = self.host_name(host);
+            return Some(format!(
+                "waits for host {name}: it has not been back since the store was restored"
+            ));
+        }
+        Some(container.plan.as_ref()?.waits.clone()).filter(|waits| !waits.is_empty())
+    }
+
     /// Whether the host gets containers.
     #[must_use]
     pub fn availability(&self, host: &str) -> Availability {
@@ -397,6 +420,14 @@ impl State {
                 !status.placed.contains(StoredStatus::short_id(&one.id))
                     || self.containers.contains_key(&one.id)
             })
+        })
+    }
+
+    /// The same without those that another host has taken over while this one is lost.
+    pub fn remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
+        self.listed_on(host).filter(move |one| {
+            let active = self.containers.get(&one.id).and_then(Container::active_host);
+            !self.is_lost(host) || active.is_none_or(|active| active == host)
         })
     }
 

@@ -9,6 +9,7 @@
 //! ```
 
 pub(crate) mod etcd;
+mod outdated;
 mod restore;
 #[cfg(test)]
 mod tests;

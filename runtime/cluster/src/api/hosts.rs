@@ -48,6 +48,8 @@ impl Joined {
         for row in &mut rows {
             let member = members.iter().find(|known| known.member.name == row.host.name);
             row.has_vote = member.map(|member| !member.is_learner);
+            // A host that was interrupted in `leave` has not corrected its document.
+            row.host.is_member &= row.silent.is_none() || members.is_empty() || member.is_some();
         }
         rows
     }

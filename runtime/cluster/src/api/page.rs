@@ -33,7 +33,7 @@ impl Cluster {
             [] => {
                 let view = joined.store.snapshot();
                 let rows = view.rows(&joined.identity.id).into_iter().map(|row| {
-                    let containers = view.listed_on(&row.host.id);
+                    let containers = view.remaining_on(&row.host.id);
                     // Commands and labels may have secrets.
                     let list = containers.map(|one| {
                         json!({ "id": one.id, "names": one.names, "image": one.image, "state": one.state,

@@ -196,10 +196,8 @@ impl Router {
         rows.retain(|row| merge::fits(row, all, filters));
         for row in &mut rows {
             let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
-            let plan = container
-                .and_then(|one| one.plan.as_ref())
-                .filter(|plan| !plan.waits.is_empty());
-            let waits = plan.map(|plan| format!("; {}", plan.waits)).unwrap_or_default();
+            let waits = container.and_then(|one| view.waits(one));
+            let waits = waits.map(|waits| format!("; {waits}")).unwrap_or_default();
             row["Status"] = json!(format!("Unknown ({silence}{waits})"));
             row["State"] = json!("unknown");
         }

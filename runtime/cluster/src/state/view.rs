@@ -112,14 +112,14 @@ impl View {
         let status = self.status.get(&host.id);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let running = self
-            .listed_on(&host.id)
+            .remaining_on(&host.id)
             .filter(|container| container.state == "running");
         HostRow {
             host: host.clone(),
             is_own: host.id == own,
             silent: self.silent_for(&host.id).map(|silent| silent.as_secs()),
             running: count(running.count()),
-            containers: count(self.listed_on(&host.id).count()),
+            containers: count(self.remaining_on(&host.id).count()),
             load: status.map_or(0.0, |status| status.load),
             memory_free: status.map_or(0, |status| status.memory_free),
             has_vote: None,

@@ -80,6 +80,7 @@ impl<'a> Round<'a, '_> {
             }
             let holder = *names.entry(&one.request.value.name).or_insert(one.id);
             let host = match &one.container.placement {
+                Some(_) if state.awaited_host(one.container).is_some() => None,
                 Some(placement) => self.reconcile_placed(one, placement, &users),
                 None if self.is_name_free(one, holder) => self.place_first(one, &users),
                 None => None,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use berth_wire::transaction::Transaction;
 
-use super::timers::{Losses, Timers};
+use super::timers::{Losses, Timer, Timers};
 use crate::documents::Plan;
 use crate::group::groups;
 use crate::keys;
@@ -15,6 +15,8 @@ use crate::writes::Writes;
 
 /// Transactions of one round; the rest is decided in the next one.
 const MAX_TRANSACTIONS: usize = 1_000;
+/// Milliseconds that a host gets for correcting its records after a restore.
+const CORRECTION_TIME: u64 = 5_000;
 
 /// What a round knows and has decided. Room that it frees is not given away before the next round: the store may refuse that move.
 #[derive(Debug)]
@@ -69,8 +71,11 @@ impl<'a, 't> Round<'a, 't> {
     pub(super) fn decide(mut self) -> Vec<Transaction> {
         self.collect_evictions();
         self.unregister_lost_hosts();
+        self.unmark_restored_hosts();
         for group in groups(self.state.containers.iter()) {
-            self.reconcile_group(&group);
+            if !group.is_awaited(self.state) {
+                self.reconcile_group(&group);
+            }
         }
         self.schedule_requests();
         self.transactions.truncate(MAX_TRANSACTIONS);
@@ -149,6 +154,20 @@ impl<'a, 't> Round<'a, 't> {
         for host in state.registrations.keys().filter(|host| state.is_lost(host)) {
             if !self.losses.fresh.contains(host) && !self.losses.en_masse.contains(host) {
                 self.unregister(host);
+            }
+        }
+    }
+
+    /// The containers of a host that has been back since a restore fail over again.
+    fn unmark_restored_hosts(&mut self) {
+        let state = self.state;
+        for host in state.restored.keys() {
+            let timer = Timer::Returned(host.clone());
+            if !state.hosts.contains_key(host)
+                || state.is_ready(host) && self.timers.has_lasted(timer, CORRECTION_TIME)
+            {
+                let mut writes = self.writes();
+                self.send(writes.delete(keys::of("restored", host)));
             }
         }
     }

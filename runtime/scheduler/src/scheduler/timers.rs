@@ -16,6 +16,8 @@ const SEARCH: u64 = 2_000;
 pub(super) enum Timer {
     /// A host has no lease.
     Lost(String),
+    /// A host has had a lease since a restore.
+    Returned(String),
     /// No host schedules after this term.
     Vacant(u64),
     /// In a term, a request is not scheduled.
@@ -74,7 +76,7 @@ impl Timers {
         self.now >= end
     }
 
-    pub(super) fn wake_at(&mut self, time: u64) {
+    fn wake_at(&mut self, time: u64) {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 

@@ -285,3 +285,55 @@ fn binpack_wants_no_rebalance() {
     assert_eq!(["1", "2"].map(|name| cluster.run(&named(name))), ["a"; 2]);
     assert_eq!(rebalance(&cluster.state), []);
 }
+
+#[test]
+fn after_a_restore_containers_wait_until_their_host_has_been_back_or_is_removed() {
+    let restored = || {
+        let mut cluster = web_on_a();
+        cluster.put(&keys::of("restored", "a"), Some(""));
+        cluster.lose(&["a"]);
+        cluster.wait(3_600_000);
+        cluster
+    };
+    let mut cluster = restored();
+    let row = cluster.row("web");
+    assert_eq!(
+        row.waits,
+        "waits for host a: it has not been back since the store was restored"
+    );
+    assert!(
+        row.host == "a" && row.fail_over.starts_with("it waits"),
+        "{row:?}"
+    );
+    for (time_back, host) in [(1_000, "a"), (6_000, "b")] {
+        cluster.revive("a");
+        cluster.wait(0);
+        cluster.wait(time_back);
+        cluster.lose(&["a"]);
+        assert_eq!(cluster.row("web").host, host);
+    }
+
+    let mut cluster = restored();
+    cluster.put(&keys::of("hosts", "a"), None);
+    cluster.wait(0);
+    assert_eq!(cluster.row("web").host, "b");
+    assert!(cluster.state.restored.is_empty());
+}
+
+#[test]
+fn a_container_that_has_failed_over_does_not_count_for_its_lost_host() {
+    let mut cluster = web_on_a();
+    let listed = ["web", "own"].map(|id| serde_json::json!({ "Id": id }));
+    cluster.set(
+        &keys::of("status", "a"),
+        &serde_json::json!({ "containers": listed }),
+    );
+    assert_eq!(cluster.state.remaining_on("a").count(), 2);
+    cluster.lose(&["a"]);
+    let ids: Vec<&str> = cluster
+        .state
+        .remaining_on("a")
+        .map(|one| one.id.as_str())
+        .collect();
+    assert_eq!(ids, ["own"]);
+}

@@ -1,13 +1,13 @@
 //! From a backup, or a snapshot of etcd, to the data directory of a member of a new cluster.
 
 use crate::backup::etcd::{self, EtcdSnapshotError};
-use crate::backup::{BackupCheck, BackupError, BackupHead};
+use crate::backup::{BackupCheck, BackupError, BackupHead, outdated};
 use crate::bootstrap;
 use crate::config::InitialCluster;
 use crate::disk::{Disk, DiskError, Identity, NewMember};
 use crate::error::BootstrapError;
 use berth_replica::{HardState, Member, Persist, Roster, SnapshotMark};
-use berth_store::{Command, Key, Kind, Restorer, Store};
+use berth_store::{Restorer, Store};
 use rustix::fs::FlockOperation;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,8 +15,6 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The keys on which the registrations of containers hang.
-const ENGINE_LEASES: &str = "/_berth/leases";
 /// What is read of a backup at a time.
 const READ_BYTES: usize = 256 << 10;
 
@@ -103,8 +101,9 @@ pub enum RestoreError {
 pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError> {
     check_place(&options.data_dir)?;
     let (head, digest, mut store) = read(file, options.skip_hash_check)?;
-    end_registrations(&mut store);
-    let new_member = new_member(options, &digest)?;
+    let index = store.index();
+    outdated::invalidate(&mut store);
+    let new_member = new_member(options, &digest, store.index() - index)?;
     let draft = draft(&options.data_dir);
     let place = |source| RestoreError::Place {
         path: options.data_dir.clone(),
@@ -125,24 +124,6 @@ pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError>
     let parent = File::open(parent.unwrap_or(Path::new(".")));
     parent.and_then(|parent| parent.sync_all()).map_err(place)?;
     Ok(restored)
-}
-
-/// Ends the leases of engines, which then register their containers again. An engine would otherwise renew the keys of those that
-/// were removed after the backup, without knowing of them.
-fn end_registrations(store: &mut Store) {
-    let Some(key) = Key::parse(ENGINE_LEASES)
-        .ok()
-        .filter(|key| store.view().get(key, false).is_ok())
-    else {
-        return;
-    };
-    let kind = Kind::Delete {
-        key,
-        dir: true,
-        recursive: true,
-    };
-    let cluster_ms = store.cluster_ms();
-    drop(store.apply(&Command { cluster_ms, kind }));
 }
 
 fn remove(draft: &Path) -> io::Result<()> {
@@ -259,7 +240,8 @@ fn read_etcd(
 }
 
 /// The members of the new cluster. Their ids come from the backup too: the same URLs and token as before make others.
-fn new_member(options: &Restore, digest: &[u8; 32]) -> Result<NewMember, RestoreError> {
+/// So does the number of `changes` to the backup's keys: versions that restore different states must not form one cluster.
+fn new_member(options: &Restore, digest: &[u8; 32], changes: u64) -> Result<NewMember, RestoreError> {
     let Some(initial) = &options.initial_cluster else {
         return Ok(NewMember::default());
     };
@@ -269,7 +251,10 @@ fn new_member(options: &Restore, digest: &[u8; 32]) -> Result<NewMember, Restore
         name: options.name.clone(),
     })?;
     let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    let token = format!("{} {digest}", initial.token);
+    let token = match changes {
+        0 => format!("{} {digest}", initial.token),
+        _ => format!("{} {digest} {changes}", initial.token),
+    };
     let id = |urls: &[String]| bootstrap::member_id(urls, &token);
     let ids: BTreeSet<u64> = initial
         .members
