@@ -240,7 +240,7 @@ fn table(hosts: &[HostRow]) -> String {
                 _ => "gateway",
             }
             .to_owned(),
-            format!("{}/{}", row.running, row.containers),
+            reported(format!("{}/{}", row.running, row.containers)),
             host.cpus.to_string(),
             reported(format!("{:.2}", row.load)),
             format!("{} of {}", reported(size(row.memory_free)), size(host.memory)),

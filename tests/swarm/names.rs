@@ -394,8 +394,8 @@ fn a_volume_that_a_host_could_not_report_gets_no_twin() {
     expect_lost(&hosts, 0, 1);
     hosts.docker(1)[0].ok(&["volume", "create", "data"]);
     let docker = door(&hosts, 0);
-    docker
-        .run(&["volume", "create", "data"])
-        .refused("volume data is on host1");
+    until("the volume of host1", PATIENCE, || {
+        (docker.run(&["volume", "inspect", "data"]).code == 0).then_some(())
+    });
     with_data(&docker, &[], "true").refused("no host fits");
 }

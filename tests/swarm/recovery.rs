@@ -77,14 +77,18 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     // The last member and the gateway are late.
     hosts.lan.isolate(3);
     (0..2).for_each(|at| hosts.begin(at, &format!("host{at}")));
-    let waits =
-        |at: u8| format!("waits for host host{at}: it has not been back since the store was restored");
+    let waits = |at: u8| {
+        format!("waits for host host{at}: it has not confirmed its containers since the store was restored")
+    };
     expect_why(&hosts, 0, "gone", &waits(2));
     hosts.begin(2, "host2");
     // The scheduler works again, and has not moved it.
+    expect_why(&hosts, 0, "new", "placed on host2");
     run_on(&hosts, 1, "meanwhile");
     door(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
     expect_why(&hosts, 0, "also-gone", &waits(3));
+    let unknown = door(&hosts, 0).run(&["volume", "create", "late"]);
+    unknown.refused("host3 may have a volume late");
     hosts.lan.heal();
 
     (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));

@@ -201,7 +201,7 @@ pub(super) async fn rebalance(global: &Global, args: &RebalanceArgs) -> Outcome 
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&moves)?)?;
     } else if moves.is_empty() {
-        note("no move would make the hosts more even");
+        note("no move would make the hosts more even. Only containers that would fail over are moved");
     } else {
         let lines = moves
             .iter()

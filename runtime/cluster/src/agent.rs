@@ -2,6 +2,7 @@
 //! engine for it, and carries the steps out, one for a container at a time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -138,6 +139,10 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 for id in agent.records.update(&view) {
                     agent.events.of_container(&id);
                 }
+            }
+            if view.restored.contains_key(&agent.identity.id) {
+                agent.events.is_status_in_doubt.store(true, Ordering::Relaxed);
+                agent.events.for_status.notify_one();
             }
             observer.follow(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();

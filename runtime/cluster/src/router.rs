@@ -73,6 +73,8 @@ pub(crate) struct Router {
     execs: Mutex<HashMap<String, String>>,
     /// Names of `volume create` that no container has used yet.
     requested_volumes: Mutex<HashSet<String>>,
+    /// When lost hosts last failed to respond about a volume.
+    silent_hosts: Mutex<HashMap<String, tokio::time::Instant>>,
 }
 
 /// Whose a request is.
@@ -100,6 +102,7 @@ impl Router {
             agent,
             execs: Mutex::default(),
             requested_volumes: Mutex::default(),
+            silent_hosts: Mutex::default(),
         }
     }
 
@@ -346,12 +349,6 @@ impl Router {
         }) {
             return responses;
         }
-        self.ask_lost(target).await
-    }
-
-    /// Asks the other hosts that have no lease.
-    async fn ask_lost(self: &Arc<Self>, target: &str) -> Responses {
-        let view = self.store.snapshot();
         self.ask_some(
             target,
             |host| host != self.identity.id && view.is_lost(host),

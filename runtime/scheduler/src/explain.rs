@@ -106,8 +106,8 @@ fn if_lost<'a>(ledger: &Ledger<'a>, group: &Group<'a>) -> String {
     if let Some(bound) = group.bound() {
         return format!("it waits for that host: {bound}");
     }
-    if group.is_awaited(state) {
-        return "it waits for that host, until the host is back or berth hosts rm has removed it".to_owned();
+    if group.is_awaited(state) || state.restored.contains_key(group.home()) {
+        return "it waits for that host, until the host has confirmed it after the restore, or berth hosts rm has removed the host".to_owned();
     }
     if !group.fails_over() {
         return "it waits for that host: only running containers with a restart policy move".to_owned();

@@ -96,7 +96,7 @@ impl<'a> Group<'a> {
         members.all(|member| member.container.is_settled() && member.placement.host == home)
     }
 
-    /// Its records come from a backup, and its host has not been back to correct them.
+    /// Its records come from a backup, and its host is lost and has not corrected them.
     pub(crate) fn is_awaited(&self, state: &State) -> bool {
         self.members
             .iter()

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `hosts/HOST`, `leases/HOST`, `status/HOST` | what a host is, that it is there, what it has | its agent |
 //! | `registrations/HOST` | the key of the lease on which its services hang | its announcer |
-//! | `restored/HOST` | that its records come from a backup, until it has been back | `berth restore`; the scheduler deletes it |
+//! | `restored/HOST` | that its records come from a backup, until it has corrected them | `berth restore`; its agent deletes it |
 //! | `settings/HOST`, `strategy` | what an operator has said | any host |
 //! | `membership` | the host that joined last; a condition for writes that depend on the list of hosts | the host that admits it |
 //! | `scheduler` | which host schedules; its index is the term | that host |

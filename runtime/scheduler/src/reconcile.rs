@@ -187,9 +187,20 @@ impl Agent<'_> {
             .chain(concerned.map(|(id, _)| id))
             .chain(local.instances.keys())
             .collect();
-        ids.into_iter()
+        let mut steps: Vec<(String, Step)> = ids
+            .into_iter()
             .filter_map(|id| Some((id.clone(), self.step(state, local, id)?)))
-            .collect()
+            .collect();
+        let is_correction = |(_, step): &(String, Step)| matches!(step, Step::Write(_) | Step::Release(_));
+        if state.restored.contains_key(self.host)
+            && self.is_current(state)
+            && !steps.iter().any(is_correction)
+        {
+            // The store has its containers as they are now. This step is about none of them.
+            let confirm = self.writes().delete(keys::of("restored", self.host)).done();
+            steps.push((String::new(), Step::Write(confirm)));
+        }
+        steps
     }
 
     fn writes(&self) -> Writes {

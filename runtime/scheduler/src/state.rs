@@ -371,7 +371,7 @@ impl State {
         self.leases.get(host).is_some_and(|lease| lease != AWAY) && self.hosts.contains_key(host)
     }
 
-    /// The host of a container that has not been back since a restore. Only it knows what became of the container after the backup.
+    /// The lost host of a container, if it has not corrected its records since a restore.
     pub(crate) fn awaited_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
         let mut hosts = container.host().into_iter().chain(container.holder());
         hosts.find(|host| {
@@ -385,7 +385,7 @@ impl State {
         if let Some(host) = self.awaited_host(container) {
             let name = self.host_name(host);
             return Some(format!(
-                "waits for host {name}: it has not been back since the store was restored"
+                "waits for host {name}: it has not confirmed its containers since the store was restored"
             ));
         }
         Some(container.plan.as_ref()?.waits.clone()).filter(|waits| !waits.is_empty())

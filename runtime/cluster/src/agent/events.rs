@@ -1,6 +1,7 @@
 //! What has happened in the engine since the agent last looked.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) struct EngineEvents {
     changed: Mutex<Changed>,
     for_agent: Notify,
     pub(crate) for_status: Notify,
+    /// The store may have another status than the one that was reported last.
+    pub(crate) is_status_in_doubt: AtomicBool,
 }
 
 impl EngineEvents {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_discovery::follow::until_multiple_of;
@@ -36,6 +37,9 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
     let key = key("status", &agent.identity.id);
     let (mut reported, mut due) = (None, Instant::now());
     loop {
+        if agent.events.is_status_in_doubt.swap(false, Ordering::Relaxed) {
+            due = Instant::now();
+        }
         let is_due = due <= Instant::now();
         let reporting = async {
             // A record is written before its container is created, and removed after it.

@@ -11,7 +11,7 @@ use http::Method;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::head::Head;
 use super::pins::{Holders, add};
@@ -22,11 +22,14 @@ use crate::membership::host_status::MAX_LISTED;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
+use crate::transport::tls::CONNECT_TIMEOUT;
 
 /// Names that `volume create` is remembered for; beyond that all are forgotten.
 const MAX_REQUESTED: usize = 10_000;
 /// Longest wait for a quorum read; an election fits in.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// For how long a lost host that did not respond is not asked for a volume again: each attempt costs a second.
+const SILENCE_LIFETIME: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How many volumes are looked up to find the host of a Compose project.
 const MAX_PROJECT_VOLUMES: usize = 32;
@@ -60,7 +63,7 @@ impl Router {
         let others = self.other_holders(&path, |inventory| inventory.volumes.contains(name));
         let mut others = self.rank_twins(name, others.await).await;
         if others.is_empty() && (own.is_none() || is_placeholder) {
-            others = self.unreported_holders(&path).await;
+            others = self.unreported_holders(name).await?;
         }
         Ok(match own {
             None if others.is_empty() => Location::Nowhere,
@@ -75,14 +78,36 @@ impl Router {
     }
 
     /// Lost hosts that have a volume and could not report it. One that is cut off from the store may still respond.
-    async fn unreported_holders(self: &Arc<Self>, path: &str) -> Holders {
-        let responses = self.ask_lost(path).await.into_iter();
-        let found = responses.filter(|(_, response)| {
-            response
-                .as_ref()
-                .is_ok_and(|response| response.status.is_success())
-        });
-        found.map(|(host, _)| (host.id.clone(), Value::Null)).collect()
+    async fn unreported_holders(self: &Arc<Self>, name: &str) -> Result<Holders, ClusterError> {
+        let view = self.store.snapshot();
+        let mut silent = self
+            .silent_hosts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        silent.retain(|host, since| view.is_lost(host) && since.elapsed() < SILENCE_LIFETIME);
+        let is_asked =
+            |host: &str| host != self.identity.id && view.is_lost(host) && !silent.contains_key(host);
+        let mut holders = Holders::new();
+        for (host, response) in self.ask_some(&path(name), is_asked, CONNECT_TIMEOUT).await {
+            match response {
+                Ok(response) if response.status.is_success() => {
+                    holders.push((host.id.clone(), response.document().unwrap_or_default()))
+                }
+                Ok(_) => {}
+                Err(_) => drop(silent.insert(host.id.clone(), Instant::now())),
+            }
+        }
+        let is_unknown = |host: &&String| view.restored.contains_key(*host) && view.hosts.contains_key(*host);
+        let unknown = silent.keys().find(is_unknown).cloned();
+        *self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner) = silent;
+        match unknown.as_deref().map(|host| view.host_name(host)) {
+            Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
+                "{host} may have a volume {name}: it has not reported its volumes since the store was restored. If that host is \
+                 gone for good: berth hosts rm {host}"
+            ))),
+            _ => Ok(holders),
+        }
     }
 
     /// Twins in use come first, then those of silent hosts, which may be in use, then those with data, and then the oldest.

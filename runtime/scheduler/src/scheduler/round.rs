@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use berth_wire::transaction::Transaction;
 
 use super::timers::{Losses, Timer, Timers};
-use crate::documents::Plan;
+use crate::documents::{HANDOVER_FACT, Plan};
 use crate::group::groups;
 use crate::keys;
 use crate::ledger::Ledger;
@@ -15,8 +15,8 @@ use crate::writes::Writes;
 
 /// Transactions of one round; the rest is decided in the next one.
 const MAX_TRANSACTIONS: usize = 1_000;
-/// Milliseconds that a host gets for correcting its records after a restore.
-const CORRECTION_TIME: u64 = 5_000;
+/// Milliseconds that a host of an older version gets for correcting its records after a restore: more than one lease.
+const CORRECTION_TIME: u64 = 15_000;
 
 /// What a round knows and has decided. Room that it frees is not given away before the next round: the store may refuse that move.
 #[derive(Debug)]
@@ -158,14 +158,17 @@ impl<'a, 't> Round<'a, 't> {
         }
     }
 
-    /// The containers of a host that has been back since a restore fail over again.
+    /// After a restore each host deletes its own mark, unless it has been removed or is too old to know of marks.
     fn unmark_restored_hosts(&mut self) {
         let state = self.state;
         for host in state.restored.keys() {
             let timer = Timer::Returned(host.clone());
-            if !state.hosts.contains_key(host)
-                || state.is_ready(host) && self.timers.has_lasted(timer, CORRECTION_TIME)
-            {
+            let is_done = state.hosts.get(host).is_none_or(|document| {
+                !document.facts.contains_key(HANDOVER_FACT)
+                    && state.is_ready(host)
+                    && self.timers.has_lasted(timer, CORRECTION_TIME)
+            });
+            if is_done {
                 let mut writes = self.writes();
                 self.send(writes.delete(keys::of("restored", host)));
             }

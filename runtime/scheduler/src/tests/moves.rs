@@ -287,7 +287,7 @@ fn binpack_wants_no_rebalance() {
 }
 
 #[test]
-fn after_a_restore_containers_wait_until_their_host_has_been_back_or_is_removed() {
+fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_removed() {
     let restored = || {
         let mut cluster = web_on_a();
         cluster.put(&keys::of("restored", "a"), Some(""));
@@ -299,18 +299,34 @@ fn after_a_restore_containers_wait_until_their_host_has_been_back_or_is_removed(
     let row = cluster.row("web");
     assert_eq!(
         row.waits,
-        "waits for host a: it has not been back since the store was restored"
+        "waits for host a: it has not confirmed its containers since the store was restored"
     );
     assert!(
         row.host == "a" && row.fail_over.starts_with("it waits"),
         "{row:?}"
     );
-    for (time_back, host) in [(1_000, "a"), (6_000, "b")] {
-        cluster.revive("a");
-        cluster.wait(0);
-        cluster.wait(time_back);
-        cluster.lose(&["a"]);
-        assert_eq!(cluster.row("web").host, host);
+    // A lease alone confirms nothing.
+    cluster.stalled.insert("a");
+    cluster.revive("a");
+    cluster.wait(0);
+    cluster.wait(60_000);
+    assert!(cluster.row("web").fail_over.starts_with("it waits"));
+    cluster.lose(&["a"]);
+    assert_eq!(cluster.row("web").host, "a");
+    cluster.stalled.clear();
+    cluster.revive("a");
+    cluster.wait(0);
+    cluster.lose(&["a"]);
+    assert_eq!(cluster.row("web").host, "b");
+
+    // An older host only gets time.
+    let mut cluster = restored();
+    cluster.describe("a", |host| host.facts.clear());
+    cluster.stalled.insert("a");
+    cluster.revive("a");
+    for (time, marks) in [(0, 1), (9_000, 1), (9_000, 0)] {
+        cluster.wait(time);
+        assert_eq!(cluster.state.restored.len(), marks);
     }
 
     let mut cluster = restored();

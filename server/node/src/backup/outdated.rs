@@ -9,7 +9,7 @@ const ENGINE_LEASES: &str = "/_berth/leases";
 /// Ends the leases of engines and hosts, and marks each host as restored.
 ///
 /// An engine then registers its containers again; it would otherwise renew the keys of those that were removed after the backup.
-/// The scheduler leaves the containers of a marked host alone until that host has a new lease, and has corrected their records.
+/// The scheduler leaves the containers of a marked host alone until that host has a new lease, corrects their records and deletes its mark.
 pub(super) fn invalidate(store: &mut Store) {
     for leases in [ENGINE_LEASES, &format!("{DIRECTORY}/leases")] {
         if let Ok(key) = Key::parse(leases) {
