@@ -208,6 +208,19 @@ fn a_cut_off_host_runs_on_and_then_stops_what_was_replaced() {
     assert_eq!(["stuck", "other"].map(|name| started_at(&inside, name)), before);
 }
 
+#[test]
+fn a_drain_does_not_call_a_host_empty_that_is_cut_off() {
+    let hosts = cluster(2);
+    sleeper(&door(&hosts, 0), "web", "--restart always").ok();
+    open_all(&hosts);
+    expect_standby(&hosts, "web");
+    hosts.lan.isolate(2);
+    expect_elsewhere(&hosts, 2, "web");
+    let drained = hosts.berth(0, &["drain", "host2"]);
+    assert!(drained.stderr.contains("may still run containers"), "{drained:?}");
+    assert_eq!(running_on(&hosts, 2), ["web"]);
+}
+
 /// A backup knows nothing of younger containers, and knows of some that were removed since.
 #[test]
 fn a_restored_store_and_an_upgrade_stop_nothing() {

@@ -239,6 +239,24 @@ fn the_second_of_two_hosts_goes_on_alone_by_force() {
     expect_key(&hosts, 0, "after", "loss");
 }
 
+#[test]
+fn a_gateway_takes_the_place_of_a_removed_member_at_once() {
+    need_root();
+    let mut hosts = Hosts::start(&berth(), 4);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    hosts.process(1).kill();
+    let members = hosts.berth(0, &["member", "list"]).ok().to_owned();
+    let line = members.lines().find(|line| line.contains("name=host1")).unwrap();
+    until("the member to be removed", PATIENCE, || {
+        let removed = hosts.berth(0, &["member", "remove", line.split(':').next().unwrap()]);
+        (removed.code == 0).then_some(())
+    });
+    until("host3 to vote", 2 * PATIENCE, || {
+        (listed(&hosts, 0)[3]["has_vote"] == true).then_some(())
+    });
+}
+
 /// Without this a cluster of four that has lost one host would not bear the loss of a second.
 #[test]
 fn a_gateway_takes_the_place_of_a_member_that_stays_silent() {

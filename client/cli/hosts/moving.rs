@@ -150,11 +150,12 @@ async fn what_is_left(engine: &EngineClient, name: &str) -> Outcome {
     for _ in 0..FINAL_POLLS {
         let drained = host(engine, name).await?;
         running = drained.running;
-        if drained.silent.is_some() && running > 0 {
+        // Containers that have failed over no longer count, but a host that is cut off still runs them.
+        if drained.silent.is_some() {
             note(&format!(
                 "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
             ));
-            return Ok(FAILED);
+            return Ok(if running == 0 { 0 } else { FAILED });
         }
         if running == 0 {
             note(&format!(

@@ -18,7 +18,7 @@ use crate::identity::authority::HOST;
 use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, Folder, IDENTITY, OwnHost};
 use crate::membership::join::{AUTHORITY_KEY as GET_AUTHORITY_KEY, Granted};
 use crate::membership::roles::{
-    FailedPromotion, MemberSettings, StoreRole, should_be_member, to_replace, vacancies,
+    FailedPromotion, MemberSettings, StoreRole, replaceable, should_be_member, vacancies,
 };
 use crate::state::commit::write_host;
 use crate::state::view::host_port;
@@ -236,11 +236,21 @@ impl Cluster {
         Ok(Ok(()))
     }
 
-    /// Replaces a member that has been silent for long. That one is removed first: a new member counts
+    /// Replaces a member that has been silent for long, or was removed. That one is removed first: a new member counts
     /// towards the majority before it has caught up. [`Self::settle_role`] does the rest.
     pub(super) async fn replace_lost_member(&self, joined: &Joined) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
-        let Some(lost) = to_replace(&view, &joined.identity.id, self.settings.replace_member_after) else {
+        let silent = replaceable(&view, &joined.identity.id);
+        if silent.is_empty() {
+            return Ok(());
+        }
+        let members = joined.store.client.members().await.map_err(failed)?;
+        // After an interrupted `leave` or a `member remove` only its document calls it a member.
+        let is_due = |host: &&HostDocument| {
+            view.silent_for(&host.id) >= Some(self.settings.replace_member_after)
+                || members.iter().all(|member| member.name != host.name)
+        };
+        let Some(lost) = silent.into_iter().find(is_due) else {
             return Ok(());
         };
         self.remove_member(joined, &lost.name).await?;
@@ -252,7 +262,7 @@ impl Cluster {
         written.map_err(|error| ClusterError::unavailable(error.chain()))?;
         tracing::warn!(
             host = lost.name,
-            "a host has been silent for too long: another one takes its place in the store"
+            "this host takes the place of a silent one in the store"
         );
         Ok(())
     }

@@ -171,16 +171,20 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     next.iter().take(vacancies).any(|(.., id)| *id == own)
 }
 
-/// The member that a host is to replace: one that has been silent for so long, if this is the gateway that is longest there.
-pub(crate) fn to_replace<'a>(view: &'a View, own: &str, timeout: Duration) -> Option<&'a HostDocument> {
+/// The silent members that a host may replace: none, unless it is the gateway that is longest there.
+pub(crate) fn replaceable<'a>(view: &'a View, own: &str) -> Vec<&'a HostDocument> {
     let gateways = view
         .hosts
         .values()
         .filter(|host| !host.is_member && view.is_ready(&host.id));
-    let first = gateways.min_by_key(|host| (has_failed(view, &host.id), host.since, &host.id))?;
-    let mut members = view.hosts.values().filter(|host| host.is_member);
-    let lost = members.find(|host| view.silent_for(&host.id).is_some_and(|silent| silent >= timeout))?;
-    (first.id == own).then_some(lost)
+    let first = gateways.min_by_key(|host| (has_failed(view, &host.id), host.since, &host.id));
+    if first.is_none_or(|first| first.id != own) {
+        return Vec::new();
+    }
+    let hosts = view.hosts.values().map(AsRef::as_ref);
+    hosts
+        .filter(|host: &&HostDocument| host.is_member && view.is_lost(&host.id))
+        .collect()
 }
 
 #[cfg(test)]
