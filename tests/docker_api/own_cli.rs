@@ -41,7 +41,8 @@ fn a_person_has_a_terminal_in_a_container() {
     // The shell hears of it when the engine has told it.
     shell.types("until test \"$(busybox stty size)\" = '21 65'; do :; done; echo now $((20+1))\r");
     shell.shows("\r\nnow 21\r");
-    shell.types("echo go; sleep 100\r");
+    // Printed by the process that is to be interrupted: Ctrl-C is lost before that has the terminal.
+    shell.types("sh -c 'echo go; exec sleep 100'\r");
     shell.shows("\r\ngo\r");
     shell.types("\u{3}");
     // What is typed before the shell is back goes with the interrupted line.
