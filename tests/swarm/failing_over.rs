@@ -217,7 +217,7 @@ fn a_drain_does_not_call_a_host_empty_that_is_cut_off() {
     hosts.lan.isolate(2);
     expect_elsewhere(&hosts, 2, "web");
     let drained = hosts.berth(0, &["drain", "host2"]);
-    assert!(drained.stderr.contains("may still run containers"), "{drained:?}");
+    drained.refused("may still run containers");
     assert_eq!(running_on(&hosts, 2), ["web"]);
 }
 

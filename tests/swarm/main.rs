@@ -13,6 +13,7 @@ mod losing;
 mod machines;
 mod moving;
 mod names;
+mod nodes;
 mod outages;
 mod placing;
 mod processes;

@@ -1,6 +1,6 @@
 //! The name of a volume or an image means one thing on all hosts.
 
-use berth_harness::{DockerCli, Finished, until};
+use berth_harness::{DockerCli, Finished, Registry, Scratch, until};
 
 use crate::{PATIENCE, cluster, door, expect_lost, expect_why, host_of, sleeper};
 
@@ -398,4 +398,81 @@ fn a_volume_that_a_host_could_not_report_gets_no_twin() {
         (docker.run(&["volume", "inspect", "data"]).code == 0).then_some(())
     });
     with_data(&docker, &[], "true").refused("no host fits");
+}
+
+#[test]
+fn a_name_on_any_host_wins_over_a_short_id() {
+    let hosts = cluster(2);
+    let (docker, here, there) = (door(&hosts, 0), &hosts.docker(0)[0], &hosts.docker(1)[0]);
+
+    let id = sleeper(here, "kept", "").ok().to_owned();
+    sleeper(there, &id[..8], "").ok();
+    docker.ok(&["rm", "-f", &id[..8]]);
+    assert_eq!(there.ok(&["ps", "-aq"]), "");
+    assert_eq!(door(&hosts, 1).ok(&["inspect", "-f", "{{.Id}}", &id[..8]]), id);
+
+    let id = here.ok(&["network", "create", "kept"]);
+    there.ok(&["network", "create", &id[..8]]);
+    docker.ok(&["network", "rm", &id[..8]]);
+    assert_eq!(
+        door(&hosts, 1).ok(&["network", "inspect", "-f", "{{.Id}}", &id[..8]]),
+        id
+    );
+
+    let id = here.ok(&["commit", "kept"]);
+    let short = &id["sha256:".len()..][..8];
+    there.ok(&["tag", "app", short]);
+    assert_ne!(docker.ok(&["image", "inspect", "-f", "{{.Id}}", short]), id);
+    docker.ok(&["rmi", short]);
+    assert_eq!(
+        door(&hosts, 1).ok(&["image", "inspect", "-f", "{{.Id}}", short]),
+        id
+    );
+}
+
+#[test]
+fn a_move_brings_no_removed_image_name_back() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    hosts.docker(0)[0].ok(&["tag", "app", "old"]);
+    crate::only_on(&hosts, 0, || {
+        docker.ok(&["run", "-d", "--stop-signal", "KILL", "old", "sleep", "1000"])
+    });
+    docker.ok(&["rmi", "old"]);
+    // This returns once the host's status is in the store.
+    docker.ok(&["volume", "create", "later"]);
+    hosts.berth(0, &["drain", "host0"]).ok();
+    docker.run(&["image", "inspect", "old"]).refused("No such image");
+}
+
+#[test]
+fn a_push_goes_to_the_host_whose_image_got_the_tag_last() {
+    let (hosts, scratch) = (cluster(2), Scratch::new());
+    // Only the second host reaches it.
+    let registry = hosts.lan.on(1, || Registry::start(&scratch));
+    let repository = format!("{}/app", registry.address());
+    let (name, there) = (format!("{repository}:prod"), &hosts.docker(1)[0]);
+    hosts.docker(0)[0].ok(&["tag", "app", &name]);
+    let id = there.ok(&["commit", sleeper(there, "changed", "").ok(), &name]);
+    let docker = door(&hosts, 0);
+    until("the new image", PATIENCE, || {
+        (docker.ok(&["image", "inspect", "-f", "{{.Id}}", &name]) == id).then_some(())
+    });
+    docker.ok(&["push", &name]);
+    docker.ok(&["push", "--all-tags", &repository]);
+}
+
+#[test]
+fn a_renamed_container_stays_with_the_one_that_shares_its_volume() {
+    let hosts = cluster(2);
+    let (docker, own) = (door(&hosts, 0), &hosts.docker(0)[0]);
+    crate::only_on(&hosts, 0, || sleeper(&docker, "web", "-v /data")).ok();
+    sleeper(own, "side", "--volumes-from web").ok();
+    docker.ok(&["rename", "web", "renamed"]);
+    own.ok(&["restart", "side"]);
+    let drained = hosts.berth(0, &["drain", "host0"]);
+    assert!(
+        drained.stdout.contains("renamed stays: container side"),
+        "{drained:?}"
+    );
 }

@@ -27,6 +27,32 @@ fn expect_ready(hosts: &Hosts, count: usize) {
     });
 }
 
+/// Stops the three members, and restores a backup on each.
+fn restore(hosts: &mut Hosts, backup: &str) {
+    let members = keys(hosts, 0, "GET", "/v2/members", "").unwrap();
+    let members = members["members"].as_array().unwrap().iter();
+    let members: Vec<String> = members
+        .map(|member| format!("{}={}", member["name"], member["peerURLs"][0]).replace('"', ""))
+        .collect();
+    for at in 0..3 {
+        assert!(hosts.process(at).stop().success());
+    }
+    for at in 0..3 {
+        let store = hosts.path(at, "data/store");
+        std::fs::rename(&store, hosts.path(at, "data/store.old")).unwrap();
+        let flags = [
+            format!("--data-dir={}", store.display()),
+            format!("--name=host{at}"),
+            format!("--initial-cluster={}", members.join(",")),
+        ];
+        let restored = hosts.berth(at, &["restore", backup, &flags[0], &flags[1], &flags[2]]);
+        assert!(
+            restored.ok().ends_with("start berth on all of them"),
+            "{restored:?}"
+        );
+    }
+}
+
 #[test]
 fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
@@ -45,6 +71,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     }
     put(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
+    hosts.berth(0, &["drain", "host1"]).ok();
     hosts.berth(0, &["backup", &backup]).ok();
     put(&hosts, 0, "key", "after");
     expect_key(&hosts, 3, "key", "after");
@@ -52,28 +79,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     door(&hosts, 0).ok(&["rm", "-f", "gone", "also-gone"]);
     hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
-    let members = keys(&hosts, 0, "GET", "/v2/members", "").unwrap();
-    let members = members["members"].as_array().unwrap().iter();
-    let members: Vec<String> = members
-        .map(|member| format!("{}={}", member["name"], member["peerURLs"][0]).replace('"', ""))
-        .collect();
-    for at in 0..3 {
-        assert!(hosts.process(at).stop().success());
-    }
-    for at in 0..3 {
-        let store = hosts.path(at, "data/store");
-        std::fs::rename(&store, hosts.path(at, "data/store.old")).unwrap();
-        let flags = [
-            format!("--data-dir={}", store.display()),
-            format!("--name=host{at}"),
-            format!("--initial-cluster={}", members.join(",")),
-        ];
-        let restored = hosts.berth(at, &["restore", &backup, &flags[0], &flags[1], &flags[2]]);
-        assert!(
-            restored.ok().ends_with("start berth on all of them"),
-            "{restored:?}"
-        );
-    }
+    restore(&mut hosts, &backup);
     // The last member and the gateway are late.
     hosts.lan.isolate(3);
     (0..2).for_each(|at| hosts.begin(at, &format!("host{at}")));
@@ -84,11 +90,17 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     hosts.begin(2, "host2");
     // The scheduler works again, and has not moved it.
     expect_why(&hosts, 0, "new", "placed on host2");
+    let availability = door(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
+    assert_eq!(availability, "pause");
+    hosts.berth(1, &["drain", "--undo", "host1"]).ok();
     run_on(&hosts, 1, "meanwhile");
     door(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
     expect_why(&hosts, 0, "also-gone", &waits(3));
     let unknown = door(&hosts, 0).run(&["volume", "create", "late"]);
     unknown.refused("host3 may have a volume late");
+    hosts
+        .berth(0, &["drain", "host3"])
+        .refused("host3 has not confirmed its containers");
     hosts.lan.heal();
 
     (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));

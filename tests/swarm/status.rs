@@ -75,6 +75,15 @@ fn a_member_with_a_full_disk_is_unhealthy_on_every_host() {
 
 #[test]
 fn events_follow_hosts_that_restart_and_join() {
+    follow_events("");
+}
+
+#[test]
+fn events_with_an_end_in_the_future_follow_them_too() {
+    follow_events("2100-01-01");
+}
+
+fn follow_events(end: &str) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);
     let line = hosts.berth(0, &["up"]).ok().to_owned();
@@ -85,6 +94,8 @@ fn events_follow_hosts_that_restart_and_join() {
         "events",
         "--since",
         "1",
+        "--until",
+        end,
         "--filter",
         "event=start",
         "--format",
@@ -105,6 +116,11 @@ fn events_follow_hosts_that_restart_and_join() {
     expect_event(&hosts, 1, "restarted");
     hosts.berth(2, &join).ok();
     expect_event(&hosts, 2, "joined");
+    hosts.berth(1, &["leave", "--force"]).ok();
+    until("host1 to join again", PATIENCE, || {
+        (hosts.berth(1, &join).code == 0).then_some(())
+    });
+    expect_event(&hosts, 1, "rejoined");
 }
 
 #[test]

@@ -142,6 +142,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         name: args.name,
         initial_cluster,
         skip_hash_check: args.skip_hash_check,
+        cluster_writes: berth_cluster::writes_after_restore,
     };
     let is_of_host =
         options.data_dir.ends_with("store") && options.data_dir.with_file_name("cluster").is_dir();

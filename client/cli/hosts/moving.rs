@@ -110,17 +110,7 @@ async fn follow_drain(
             let Some(row) = all.iter().find(|row| row.id == id) else {
                 continue;
             };
-            let stays = [
-                &row.stays,
-                if drained.silent.is_some() || row.waits.contains(" tries again: ") {
-                    &row.waits
-                } else {
-                    &row.stays
-                },
-            ]
-            .into_iter()
-            .find(|why| !why.is_empty());
-            match stays.filter(|_| row.host == name) {
+            match reason_to_stay(row, &drained).filter(|_| row.host == name) {
                 Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
                 None if row.host != name && row.is_settled => {
                     print_line(&format!("{} moved to {}{}", row.name, row.host, left_data(row)))?;
@@ -136,6 +126,14 @@ async fn follow_drain(
             done.push(id);
         }
     }
+}
+
+/// Why a container does not leave a drained host; none while it may still move.
+fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
+    let is_stuck = row.waits.contains(" tries again: ")
+        || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
+    let mut reasons = [&row.stays].into_iter().chain(is_stuck.then_some(&row.waits));
+    reasons.find(|reason| !reason.is_empty())
 }
 
 /// The end of a line about a move that has left anonymous volumes behind.
@@ -155,7 +153,7 @@ async fn what_is_left(engine: &EngineClient, name: &str) -> Outcome {
             note(&format!(
                 "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
             ));
-            return Ok(if running == 0 { 0 } else { FAILED });
+            return Ok(FAILED);
         }
         if running == 0 {
             note(&format!(

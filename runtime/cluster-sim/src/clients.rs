@@ -225,7 +225,11 @@ impl World {
         expectation.may_be_gone |= removes;
         if is_silent {
             self.record("removals from silent hosts", &id);
-            return self.write(asked, Purpose::Other, retire(&id, container, false));
+            return self.write(
+                asked,
+                Purpose::Other,
+                retire(state, &id, false).expect("a container"),
+            );
         }
         self.record(
             if removes { "removals" } else { "stops" },

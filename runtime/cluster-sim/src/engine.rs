@@ -51,7 +51,7 @@ impl World {
     }
 
     fn begin(&mut self, host: usize, id: &str, step: Step) -> Option<Step> {
-        if let Step::Write(transaction) | Step::Release(transaction) = step {
+        if let Step::Write(transaction) | Step::Release(transaction) | Step::Confirm(transaction) = step {
             self.write(host, Purpose::Agent(id.to_owned()), transaction);
             return None;
         }
@@ -59,7 +59,7 @@ impl World {
         self.check_step(host, id, &step);
         let mut delay = match step {
             Step::Fetch | Step::Prefetch(_) => self.rng.u64(50..600),
-            Step::Write(_) | Step::Release(_) | Step::Fail(_) | Step::Adopt => 1,
+            Step::Write(_) | Step::Release(_) | Step::Confirm(_) | Step::Fail(_) | Step::Adopt => 1,
             Step::Create | Step::Start | Step::Stop | Step::Remove => self.rng.u64(5..80),
         };
         if self.fails(self.conditions.flaky) {
@@ -93,7 +93,7 @@ impl World {
         let works = self.now >= self.hosts[host].broken_until && !self.fails(self.conditions.failing);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
-            Step::Write(_) | Step::Release(_) => true,
+            Step::Write(_) | Step::Release(_) | Step::Confirm(_) => true,
             Step::Fail(failure) => {
                 return drop(
                     self.hosts[host]

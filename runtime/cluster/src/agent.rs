@@ -20,6 +20,7 @@ use crate::identity::Identity;
 use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 use crate::transport::engines::Engines;
+use documents::is_volume_reported;
 use events::EngineEvents;
 use fencing::{Deadlines, Fencing};
 use images::Fetching;
@@ -194,6 +195,7 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
     let done = match step {
         Step::Write(transaction) => return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await,
         Step::Release(transaction) => return write(&agent, &id, &transaction, true).await,
+        Step::Confirm(transaction) => return confirm(&agent, &transaction).await,
         Step::Prefetch(image) => {
             images::prefetch(&agent, &image, &container).await;
             return Outcome::default();
@@ -250,6 +252,21 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
         is_soft: false,
     });
     outcome
+}
+
+/// Once the mark of a restore is gone, other hosts trust this one's list of volumes while it is down.
+async fn confirm(agent: &AgentState, transaction: &Transaction) -> Outcome {
+    let names = agent.engines.local().volume_names().await;
+    let view = agent.store.snapshot();
+    if names.is_ok_and(|names| {
+        names
+            .iter()
+            .all(|name| is_volume_reported(&view, &agent.identity.id, name))
+    }) {
+        write(agent, "", transaction, false).await
+    } else {
+        postpone().await
+    }
 }
 
 /// Runs a step that is repeated until it succeeds; true if it has.

@@ -2,6 +2,7 @@
 
 mod hosts;
 mod machines;
+mod node_filters;
 mod nodes;
 mod page;
 mod placement;

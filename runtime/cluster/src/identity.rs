@@ -89,6 +89,8 @@ impl Identity {
     pub(crate) fn document(&self) -> HostDocument {
         let own = self.own();
         HostDocument {
+            // With the number that its admission has added.
+            name: own.name.clone(),
             is_member: own.is_member,
             since: own.since,
             labels: self.description.labels.clone(),

@@ -40,6 +40,7 @@ mod state;
 mod transport;
 
 pub use api::{Api, check_label};
+pub use berth_scheduler::writes_after_restore;
 pub use cluster::{Cluster, ClusterSettings, is_duplicate, role_of};
 pub use error::ClusterError;
 pub use identity::own_host::{OwnHost, own_host};

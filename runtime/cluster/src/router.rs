@@ -38,6 +38,7 @@ mod age_filters;
 mod commands;
 mod create;
 mod events;
+pub(crate) mod filters;
 mod find;
 mod forward;
 mod head;
@@ -48,6 +49,7 @@ mod names;
 mod networks;
 mod pins;
 mod request;
+mod short_ids;
 mod uploads;
 mod volumes;
 
@@ -303,11 +305,14 @@ impl Router {
             ("DELETE", ["images", image @ ..]) if !image.is_empty() => {
                 self.remove_image(head, &image.join("/")).await
             }
-            ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "push" | "tag"])
+            ("POST", ["images", image @ .., "push"]) if !image.is_empty() => {
+                self.push_image(head, &image.join("/")).await
+            }
+            ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "tag"])
                 if !image.is_empty() =>
             {
-                let host = self.find_image(&image.join("/")).await;
-                Ok(Route::Forward(host, head.target.clone()))
+                let (image, target) = self.image_target(head, &image.join("/")).await?;
+                Ok(Route::Forward(self.find_image(&image).await, target))
             }
             (_, ["exec", id, ..]) => Ok(Route::Forward(self.find_exec(id).await?, head.target.clone())),
             ("DELETE", ["volumes", name]) => self.remove_volume(head, name).await,
@@ -316,7 +321,11 @@ impl Router {
             }
             ("DELETE", ["networks", name]) => self.remove_network(head, name).await,
             (_, ["networks", name, ..]) if *name != "create" => {
-                Ok(Route::Forward(self.find_network(name).await, head.target.clone()))
+                let name = self.exact_network(&self.identity.id, name).await?;
+                Ok(Route::Forward(
+                    self.find_network(&name).await,
+                    head.with_segment(1, &name),
+                ))
             }
             _ => own(),
         }

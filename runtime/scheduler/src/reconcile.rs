@@ -22,7 +22,7 @@ use crate::documents::{
 use crate::keys;
 use crate::ledger::taken;
 use crate::state::{Container, ContainerState, State};
-use crate::writes::Writes;
+use crate::writes::{MAX_EVICTIONS, Writes};
 
 /// A container that this host has made for the cluster. The host keeps a record of it on its disk.
 #[derive(Debug, Clone)]
@@ -114,6 +114,8 @@ pub enum Step {
     Stop,
     /// Send this to the store once the container is not registered by this host.
     Release(Transaction),
+    /// After a restore: send this to the store once that knows this host's volumes.
+    Confirm(Transaction),
     /// Put this into [`Local::failures`].
     Fail(Failure),
     /// Clear [`Instance::staged`].
@@ -198,7 +200,7 @@ impl Agent<'_> {
         {
             // The store has its containers as they are now. This step is about none of them.
             let confirm = self.writes().delete(keys::of("restored", self.host)).done();
-            steps.push((String::new(), Step::Write(confirm)));
+            steps.push((String::new(), Step::Confirm(confirm)));
         }
         steps
     }
@@ -297,8 +299,29 @@ impl Agent<'_> {
         writes
             .if_unchanged(id, container)
             .if_missing(keys::eviction(self.host, id));
-        if let Some(other) = other.filter(|other| other.host != self.host) {
-            writes.evict(id, other);
+        // The evictions of the moves since the backup are lost, and a host that was away has not carried its own out.
+        let mut evicted = BTreeMap::new();
+        if let Some(earlier) = instance.generation.checked_sub(1).filter(|earlier| *earlier > 0) {
+            evicted.extend(
+                state
+                    .restored
+                    .keys()
+                    .take(MAX_EVICTIONS)
+                    .map(|host| (host.clone(), earlier)),
+            );
+        }
+        if let Some(other) = other {
+            let generation = evicted.entry(other.host.clone()).or_default();
+            *generation = other.generation.max(*generation);
+        }
+        for (host, generation) in evicted {
+            if host != self.host
+                && state
+                    .eviction(&host, id)
+                    .is_none_or(|known| known.generation <= generation)
+            {
+                writes.evict(id, &Placement { host, generation });
+            }
         }
         writes.end_handover(id, container);
         let plan = Plan {

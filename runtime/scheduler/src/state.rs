@@ -211,6 +211,16 @@ impl Container {
         matches!(self.state(), ContainerState::Settled | ContainerState::Resuming)
     }
 
+    /// The placement of its instance, if that was created and nothing has evicted it.
+    pub(crate) fn intact_instance(&self) -> Option<&Placement> {
+        let is_evicted = !self.is_taken() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
+        let report = self
+            .report
+            .as_ref()
+            .filter(|report| report.is_created && !is_evicted)?;
+        Some(&report.placement)
+    }
+
     /// Why its present host could not make or start it.
     #[must_use]
     pub fn failed(&self) -> Option<&Failure> {
@@ -369,6 +379,13 @@ impl State {
     #[must_use]
     pub fn is_ready(&self, host: &str) -> bool {
         self.leases.get(host).is_some_and(|lease| lease != AWAY) && self.hosts.contains_key(host)
+    }
+
+    /// Whether the record of a container comes from a backup, and its host has not confirmed it.
+    pub(crate) fn is_unconfirmed(&self, container: &Container) -> bool {
+        container
+            .holder()
+            .is_some_and(|host| self.restored.contains_key(host))
     }
 
     /// The lost host of a container, if it has not corrected its records since a restore.

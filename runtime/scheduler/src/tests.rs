@@ -5,3 +5,4 @@ mod cluster;
 mod handover;
 mod moves;
 mod placement;
+mod restore;

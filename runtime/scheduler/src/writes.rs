@@ -12,6 +12,8 @@ use crate::state::{Container, State, Stored};
 
 /// Seconds after which an order is void that could not be carried out.
 const ORDER_TTL: u64 = 600;
+/// Marked hosts that one transaction reaches after a restore. The store takes 100 conditions and writes.
+pub(crate) const MAX_EVICTIONS: usize = 85;
 
 /// A transaction that is being put together.
 #[derive(Debug, Clone, Default)]
@@ -208,10 +210,24 @@ pub fn withdraw(id: &str) -> Transaction {
         .done()
 }
 
-/// Removes a container whose host does not respond; that host removes its instance when it is back.
+/// Removes a container whose host does not respond; that host removes its instance when it is back. None if it is gone.
 #[must_use]
-pub fn retire(id: &str, container: &Container, with_volumes: bool) -> Transaction {
-    Writes::default().retire_as(id, container, with_volumes).done()
+pub fn retire(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
+    let (container, mut writes) = (state.containers.get(id)?, Writes::default());
+    if !state.is_unconfirmed(container) {
+        return Some(writes.retire_as(id, container, with_volumes).done());
+    }
+    // It may have moved since the backup, to any host that is still marked.
+    let eviction = Eviction {
+        generation: u64::MAX,
+        with_volumes,
+        ..Eviction::default()
+    };
+    let marked = state.restored.keys().map(String::as_str).take(MAX_EVICTIONS);
+    for host in BTreeSet::from_iter(marked.chain(container.holder()).chain(container.host())) {
+        writes.set(keys::eviction(host, id), &eviction);
+    }
+    Some(writes.if_unchanged(id, container).forget(id).done())
 }
 
 /// Ends the attempts to start a container that has moved; none unless it or one that it waits for has failed, so that no

@@ -4,6 +4,8 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
 use serde_json::{Map, Value};
 
+/// How many images, volumes and networks a host reports; the others count only while it responds.
+pub(crate) const MAX_LISTED: usize = 1_000;
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 
@@ -99,4 +101,10 @@ pub(crate) fn network_body(inspected: &Value) -> Value {
 /// Whether a volume has the name that an engine gives to those without one.
 pub(crate) fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
+}
+
+/// Whether the store has a host's volume, or never will.
+pub(crate) fn is_volume_reported(state: &berth_scheduler::State, host: &str, name: &str) -> bool {
+    let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
+    is_anonymous(name) || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_LISTED)
 }

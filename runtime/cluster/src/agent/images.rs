@@ -102,14 +102,29 @@ fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<Stri
 }
 
 /// Gives an image the name that the client called it by. The image that was tagged last is what a name means in the cluster, so
-/// this is left out wherever it would change the meaning of a name.
-pub(super) async fn name(agent: &AgentState, image: &Image) -> Result<(), ClusterError> {
-    if image.name.contains('@') || is_here(agent, &image.name).await? {
+/// this is left out wherever it would change the meaning of a name, or bring back one that was removed before a move.
+pub(super) async fn name(
+    agent: &AgentState,
+    image: &Image,
+    container: &Container,
+) -> Result<(), ClusterError> {
+    let name = familiar(&image.name);
+    let is_in_use = agent.store.view.borrow().status.values().any(|status| {
+        status
+            .inventory
+            .images
+            .get(&image.id)
+            .is_some_and(|names| names.contains(&name))
+    });
+    // The status of a removed host is gone, and tells nothing about its names.
+    let from = container.plan.as_ref().filter(|_| container.observed().is_some());
+    let has_moved = from.is_some_and(|plan| agent.store.snapshot().status.contains_key(&plan.from));
+    if name.contains('@') || has_moved && !is_in_use || is_here(agent, &name).await? {
         return Ok(());
     }
     let here = agent.engines.local().image(&image.id).await?;
     let mut names = here.map(|here| here.repo_tags).unwrap_or_default();
-    names.push(familiar(&image.name));
+    names.push(name);
     let is_contested = agent.store.view.borrow().status.values().any(|status| {
         let mut others = status.inventory.images.iter().filter(|(id, _)| **id != image.id);
         others.any(|(_, known)| known.iter().any(|name| names.contains(name)))
@@ -123,7 +138,7 @@ pub(super) async fn name(agent: &AgentState, image: &Image) -> Result<(), Cluste
 }
 
 /// A name as engines list it: with a tag, and without Docker Hub's prefixes.
-fn familiar(name: &str) -> String {
+pub(crate) fn familiar(name: &str) -> String {
     let name = name
         .trim_start_matches("docker.io/")
         .trim_start_matches("library/");

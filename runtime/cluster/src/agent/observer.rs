@@ -23,6 +23,14 @@ struct Neighbour {
     reserved: Reserved,
     /// What it shares, and itself.
     ties: BTreeSet<Tie>,
+    /// Names and ids of containers that are not in `ties` yet.
+    references: Vec<String>,
+}
+
+/// They show what `--volumes-from` shares also after its container was renamed.
+fn volumes_of(seen: &ContainerInspect) -> impl Iterator<Item = Tie> {
+    let volumes = seen.mounts.iter().filter(|mount| !mount.name.is_empty());
+    volumes.map(|mount| Tie::Volume(mount.name.clone()))
 }
 
 #[derive(Debug, Default)]
@@ -115,6 +123,7 @@ impl Observer {
             }
         }
         if has_other_neighbours {
+            self.resolve_references();
             changed.containers.extend(self.placed.keys().cloned());
             agent.set_reserved(self.reserved());
         }
@@ -125,6 +134,13 @@ impl Observer {
         for id in changed.containers.iter().chain(&dependents) {
             self.describe(agent, id);
         }
+        let used: BTreeSet<&str> = self
+            .placed
+            .values()
+            .flat_map(|seen| networks_of(seen))
+            .map(|(_, id)| id)
+            .collect();
+        self.networks.retain(|id, _| used.contains(id.as_str()));
         Ok(())
     }
 
@@ -137,7 +153,7 @@ impl Observer {
             return Ok(was_neighbour);
         };
         if agent.records.get(id).is_none() {
-            self.neighbours.insert(id.to_owned(), self.neighbour(&seen));
+            self.neighbours.insert(id.to_owned(), Self::neighbour(&seen));
             return Ok(true);
         }
         for (_, network) in networks_of(&seen) {
@@ -151,16 +167,26 @@ impl Observer {
         Ok(was_neighbour)
     }
 
-    fn neighbour(&self, seen: &ContainerInspect) -> Neighbour {
-        let named = shared_with(&seen.host_config).filter_map(|reference| {
-            let mut placed = self.placed.values();
-            placed.find(|one| one.id.starts_with(reference) || one.name.trim_start_matches('/') == reference)
-        });
-        let containers = named
-            .map(|one| &one.id)
-            .chain([&seen.id])
-            .cloned()
-            .map(Tie::Container);
+    /// Ties the neighbours that were just inspected to the placed containers that they name. A name wins over a short id.
+    fn resolve_references(&mut self) {
+        let names: BTreeSet<String> = self.neighbours.values().map(|one| one.name.clone()).collect();
+        for neighbour in self.neighbours.values_mut() {
+            for reference in neighbour
+                .references
+                .drain(..)
+                .filter(|name| !names.contains(name))
+            {
+                let placed = || self.placed.values();
+                let by_name = placed().find(|one| one.name.trim_start_matches('/') == reference);
+                let found = by_name.or_else(|| placed().find(|one| one.id.starts_with(&reference)));
+                neighbour
+                    .ties
+                    .extend(found.map(|one| Tie::Container(one.id.clone())));
+            }
+        }
+    }
+
+    fn neighbour(seen: &ContainerInspect) -> Neighbour {
         let networks = networks_of(seen).map(|(_, id)| Tie::Network(id.to_owned()));
         let reserved = Reserved {
             ports: ports_of(&seen.network_settings.ports)
@@ -175,7 +201,11 @@ impl Observer {
             } else {
                 Reserved::default()
             },
-            ties: containers.chain(networks).collect(),
+            ties: networks
+                .chain(volumes_of(seen))
+                .chain([Tie::Container(seen.id.clone())])
+                .collect(),
+            references: shared_with(&seen.host_config).map(str::to_owned).collect(),
         }
     }
 
@@ -224,9 +254,6 @@ impl Observer {
         let Some(record) = agent.records.get(id) else {
             self.local.instances.remove(id);
             self.warnings.remove(id);
-            if self.placed.is_empty() {
-                self.networks.clear();
-            }
             return;
         };
         let observed = self.placed.get(id).map(|seen| {
@@ -237,7 +264,9 @@ impl Observer {
             }
             let itself = Tie::Container(id.to_owned());
             let shares = |one: &&Neighbour| {
-                one.ties.contains(&itself) || !one.ties.is_disjoint(&observed.requirements.ties)
+                one.ties.contains(&itself)
+                    || !one.ties.is_disjoint(&observed.requirements.ties)
+                    || volumes_of(seen).any(|volume| one.ties.contains(&volume))
             };
             let neighbour = self.neighbours.values().find(shares);
             let neighbour = neighbour.map(|one| format!("container {} of its own socket", one.name));

@@ -57,7 +57,7 @@ pub(super) async fn create(
         references::replace(&mut body, &replacements, &observed.anonymous_volumes);
     }
     images::fetch(agent, &request.image, container).await?;
-    images::name(agent, &request.image).await?;
+    images::name(agent, &request.image, container).await?;
     let options = CreateOptions {
         id,
         name: container.name(),

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::cluster::Joined;
 use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
-use crate::transport::tls::Purpose;
+use crate::transport::tls::{Purpose, is_host};
 
 /// The view is stale when two renewals of the host's lease are missing.
 const STALE_AFTER: Duration = Duration::from_secs(2 * BEAT.as_secs() + 1);
@@ -56,7 +56,7 @@ impl Joined {
 
     /// All hosts, in the order of their names. Leases do not expire without a majority, so the others are called directly then;
     /// this host is silent itself, since it cannot renew its lease.
-    async fn host_rows(&self) -> Vec<HostRow> {
+    pub(super) async fn host_rows(&self) -> Vec<HostRow> {
         self.store.until_synced().await;
         let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());
         let mut rows = view.rows(&self.identity.id);
@@ -77,7 +77,11 @@ impl Joined {
             let transport = Arc::clone(&self.transport);
             calls.spawn(async move {
                 let address = host_port(&row.host.address, row.host.port);
-                let responses = !row.is_own && transport.call(&address, Purpose::Joining).await.is_ok();
+                let responses = !row.is_own
+                    && transport
+                        .call(&address, Purpose::Joining)
+                        .await
+                        .is_ok_and(|stream| is_host(&stream, &row.host.id));
                 row.silent = (!responses).then(|| row.silent.unwrap_or(0).max(age.as_secs()));
                 row
             });

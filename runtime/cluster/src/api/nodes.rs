@@ -5,12 +5,15 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use berth_wire::cluster::{Availability, HostRow, HostSettings, SettingsChange};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{ApiResult, ForceQuery, InCluster, parse, respond};
+use super::placement::{UNVERSIONED, settings_version};
+use super::{ApiResult, ForceQuery, InCluster, node_filters, parse, respond};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
-use crate::state::view::host_port;
+use crate::router::filters;
+use crate::state::view::{View, host_port};
 
 pub(super) async fn list_hosts(State(cluster): State<Arc<Cluster>>) -> ApiResult {
     match cluster.joined() {
@@ -19,14 +22,30 @@ pub(super) async fn list_hosts(State(cluster): State<Arc<Cluster>>) -> ApiResult
     }
 }
 
-pub(super) async fn list(InCluster(joined): InCluster) -> ApiResult {
-    respond(&Value::Array(
-        joined.rows_with_votes().await.iter().map(node).collect(),
-    ))
+#[derive(Debug, Deserialize)]
+pub(super) struct ListQuery {
+    filters: Option<String>,
+}
+
+pub(super) async fn list(InCluster(joined): InCluster, Query(query): Query<ListQuery>) -> ApiResult {
+    let mut rows = joined.rows_with_votes().await;
+    if let Some(text) = query.filters.filter(|text| !text.is_empty()) {
+        let filters = filters::parse(&text).ok_or_else(|| ClusterError::bad_request("invalid filter"))?;
+        node_filters::apply(&mut rows, &filters)?;
+    }
+    let view = joined.store.snapshot();
+    respond(&Value::Array(rows.iter().map(|row| node(row, &view)).collect()))
 }
 
 pub(super) async fn inspect(InCluster(joined): InCluster, Path(host): Path<String>) -> ApiResult {
-    respond(&node(&joined.row(&host)?))
+    let stored = joined.row(&host)?;
+    joined.store.catch_up_on_settings(&stored.host.id).await;
+    let current = joined
+        .host_rows()
+        .await
+        .into_iter()
+        .find(|row| row.host.id == stored.host.id);
+    respond(&node(&current.unwrap_or(stored), &joined.store.snapshot()))
 }
 
 /// Removes a host that will not come back.
@@ -59,11 +78,21 @@ pub(super) async fn change_host(
         }
         change.availability.is_some()
     };
-    respond(&joined.store.change_settings(&row.host.id, apply).await?)
+    respond(&joined.store.change_settings(&row.host.id, None, apply).await?)
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct UpdateQuery {
+    version: Option<u64>,
 }
 
 /// `docker node update`, whose request has all labels.
-pub(super) async fn update(InCluster(joined): InCluster, Path(host): Path<String>, body: Bytes) -> ApiResult {
+pub(super) async fn update(
+    InCluster(joined): InCluster,
+    Path(host): Path<String>,
+    Query(query): Query<UpdateQuery>,
+    body: Bytes,
+) -> ApiResult {
     let (row, spec): (HostRow, Value) = (joined.row(&host)?, parse(&body)?);
     if spec["Role"].as_str().is_some_and(|role| role != "manager") {
         return Err(ClusterError::bad_request(
@@ -82,18 +111,33 @@ pub(super) async fn update(InCluster(joined): InCluster, Path(host): Path<String
         // Every request has both. One that changes nothing must not move containers, so only `berth drain` repeats a drain.
         std::mem::replace(settings, wanted.clone()).availability != wanted.availability
     };
-    respond(&joined.store.change_settings(&row.host.id, apply).await?)
+    let version = query.version.filter(|version| *version > UNVERSIONED);
+    respond(&joined.store.change_settings(&row.host.id, version, apply).await?)
 }
 
 /// A host as `docker node` shows it.
-fn node(row: &HostRow) -> Value {
+fn node(row: &HostRow, view: &View) -> Value {
     let host = &row.host;
+    // From the same view as their version.
+    let settings = view
+        .settings
+        .get(&host.id)
+        .map_or(&row.settings, |settings| &settings.host);
+    let architecture = host
+        .facts
+        .get("architecture")
+        .map_or(std::env::consts::ARCH, String::as_str);
+    // Hosts report Go's names, and Swarm shows the kernel's.
+    let architecture = architecture
+        .replace("amd64", "x86_64")
+        .replace("arm64", "aarch64");
     let state = if row.silent.is_none() { "ready" } else { "down" };
     json!({
-        "ID": host.id, "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
-        "Spec": { "Labels": row.settings.labels, "Role": "manager", "Availability": row.settings.availability },
+        "ID": host.id, "Version": { "Index": settings_version(view, &host.id) },
+        "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
+        "Spec": { "Labels": settings.labels, "Role": "manager", "Availability": settings.availability },
         "Description": {
-            "Hostname": host.name, "Platform": { "Architecture": std::env::consts::ARCH, "OS": "linux" },
+            "Hostname": host.name, "Platform": { "Architecture": architecture, "OS": "linux" },
             "Resources": { "NanoCPUs": i64::from(host.cpus) * 1_000_000_000, "MemoryBytes": host.memory },
             "Engine": { "EngineVersion": host.version, "Labels": host.labels, "Plugins": [] }, "TLSInfo": {},
         },

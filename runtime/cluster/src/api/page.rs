@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::cluster::{Cluster, Joined};
 use crate::state::view::host_port;
 use crate::transport::http::send;
-use crate::transport::tls::Purpose;
+use crate::transport::tls::{Purpose, is_host};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -72,6 +72,9 @@ async fn is_healthy(joined: &Joined, name: &str) -> Option<bool> {
     let host = view.hosts.values().find(|host| host.name == name)?;
     let address = host_port(&host.address, host.port);
     let stream = joined.transport.call(&address, Purpose::Store).await.ok()?;
+    if !is_host(&stream, &host.id) {
+        return Some(false);
+    }
     let request = Request::get("/health").body(Full::default()).ok()?;
     let response = send(stream, request, HEALTH_TIMEOUT).await.ok()?;
     Some(response.status.is_success())

@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use berth_scheduler::{Settings, explain, explain_rejection, keys, order, rebalance};
-use berth_sdk::SetOptions;
-use berth_wire::cluster::{HostRow, HostSettings, MoveRow, Strategy};
+use berth_sdk::{GetOptions, SetOptions};
+use berth_wire::cluster::{Availability, HostRow, HostSettings, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -22,6 +22,8 @@ use crate::state::view::View;
 
 /// How long a rebalance waits for a connection to a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Longest wait for a quorum read that a response can do without.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Tries to change a host's settings while others do the same.
 const TRIES: usize = 5;
 /// Bytes of all labels that operators give a host; every host keeps them in memory.
@@ -45,18 +47,60 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
     )))
 }
 
+/// The version that older builds report for every host. An update that names it has no condition.
+pub(super) const UNVERSIONED: u64 = 1;
+
+/// `Version.Index` of a node in Docker's API.
+pub(super) fn settings_version(view: &View, host: &str) -> u64 {
+    UNVERSIONED + view.settings.get(host).map_or(1, |settings| settings.index)
+}
+
 impl ClusterStore {
-    /// Changes the labels or the availability of a host. `change` returns whether the client has asked for the availability.
+    /// Waits briefly until the view has the settings of a host as a majority has them.
+    pub(super) async fn catch_up_on_settings(&self, host: &str) {
+        let quorum = GetOptions {
+            quorum: true,
+            ..GetOptions::default()
+        };
+        if let Ok(Ok(read)) = timeout(
+            CATCH_UP_TIMEOUT,
+            self.client.get(&keys::of("settings", host), quorum),
+        )
+        .await
+        {
+            let index = read.event.node.modified_index;
+            self.until(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
+                .await;
+        }
+    }
+
+    /// Changes the labels or the availability of a host, if they still have `version`. `change` returns
+    /// whether the client has asked for the availability.
     pub(super) async fn change_settings(
         &self,
         host: &str,
+        version: Option<u64>,
         change: impl Fn(&mut HostSettings) -> bool,
     ) -> Result<(), ClusterError> {
         for _ in 0..TRIES {
             let view = self.snapshot();
+            if version.is_some_and(|version| version != settings_version(&view, host)) {
+                // Docker's clients look for this text.
+                return Err(ClusterError::Conflict("update out of sequence".to_owned()));
+            }
             let known = view.settings.get(host);
             let mut settings: Settings = known.map(|known| (**known).clone()).unwrap_or_default();
             let sets_availability = change(&mut settings.host);
+            if sets_availability
+                && settings.host.availability == Availability::Drain
+                && view.restored.contains_key(host)
+            {
+                let name = view.host_name(host);
+                return Err(ClusterError::unavailable(format!(
+                    "{name} has not confirmed its containers since the store was restored: drain it when it is back. If that host \
+                     is gone for good: berth hosts rm {name}"
+                )));
+            }
             settings.availability_index = view.availability_index(host).filter(|_| !sets_availability);
             settings
                 .host

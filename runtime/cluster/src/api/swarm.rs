@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Query, State};
+use berth_wire::cluster::{Availability, HostSettings};
 use http::{Method, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,11 +16,35 @@ use crate::error::ClusterError;
 pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
     let request: Value = parse(&body)?;
     let text = |name: &str| request[name].as_str().unwrap_or_default();
-    respond(&cluster.up(text("ListenAddr"), text("AdvertiseAddr")).await?)
+    if request["AutoLockManagers"] == true {
+        return Err(ClusterError::bad_request("--autolock is not supported"));
+    }
+    let id = cluster.up(text("ListenAddr"), text("AdvertiseAddr")).await?;
+    set_availability(&cluster, &request).await?;
+    respond(&id)
 }
 
 pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
-    respond(&cluster.join(&parse(&body)?).await?)
+    let response = respond(&cluster.join(&parse(&body)?).await?);
+    set_availability(&cluster, &parse(&body)?).await?;
+    response
+}
+
+/// Applies `--availability` to a host that has just entered its cluster.
+async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), ClusterError> {
+    let wanted = Availability::deserialize(&request["Availability"]).unwrap_or_default();
+    let Some(joined) = cluster.joined().filter(|_| wanted != Availability::Active) else {
+        return Ok(());
+    };
+    let change =
+        |settings: &mut HostSettings| std::mem::replace(&mut settings.availability, wanted) != wanted;
+    let changed = joined
+        .store
+        .change_settings(&joined.identity.id, None, change)
+        .await;
+    changed.map_err(|error| {
+        ClusterError::unavailable(format!("the host is in the cluster, but may be active: {error}"))
+    })
 }
 
 pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Query<ForceQuery>) -> ApiResult {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::JoinRequest;
 use http::Method;
@@ -40,6 +41,44 @@ fn already_joined() -> ClusterError {
     ClusterError::unavailable(
         "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
     )
+}
+
+/// Makes the secret of the join token valid for a day from now. The write is conditional, so that it brings no revoked one back.
+async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<String, ClusterError> {
+    let key = key("tokens", "join");
+    let quorum = GetOptions {
+        quorum: true,
+        ..GetOptions::default()
+    };
+    loop {
+        let known = match store.get(&key, quorum).await {
+            Ok(response) => Some(response.event.node.value.unwrap_or_default()),
+            Err(error) if error.store_code() == Some(KEY_NOT_FOUND) => None,
+            Err(error) => {
+                return Err(ClusterError::unavailable(format!(
+                    "the cluster's store: {}",
+                    error.chain()
+                )));
+            }
+        };
+        let options = SetOptions {
+            ttl: Some(TOKEN_TIME),
+            prev_exist: known.is_none().then_some(false),
+            prev_value: known.clone(),
+            ..SetOptions::default()
+        };
+        let secret = known.filter(|_| !is_new).map_or_else(random_id, Ok)?;
+        match store.set(&key, &secret, &options).await {
+            Ok(_) => return Ok(secret),
+            // Another command has changed the secret meanwhile.
+            Err(error)
+                if matches!(
+                    error.store_code(),
+                    Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)
+                ) => {}
+            Err(error) => return Err(write_error(&error)),
+        }
+    }
 }
 
 impl Cluster {
@@ -147,26 +186,7 @@ impl Cluster {
     /// Without a cluster, or when its store does not respond.
     pub async fn token(&self, is_new: bool) -> Result<String, ClusterError> {
         let joined = self.joined().ok_or_else(not_joined)?;
-        let (key, away) = (key("tokens", "join"), |error: berth_sdk::SdkError| {
-            ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
-        });
-        let known = match joined.store.client.get(&key, GetOptions::default()).await {
-            Ok(response) => response.event.node.value.filter(|_| !is_new),
-            Err(error) if error.store_code().is_some() => None,
-            Err(error) => return Err(away(error)),
-        };
-        // The token is valid for a day from now.
-        let secret = known.map_or_else(random_id, Ok)?;
-        let options = SetOptions {
-            ttl: Some(TOKEN_TIME),
-            ..SetOptions::default()
-        };
-        joined
-            .store
-            .client
-            .set(&key, &secret, &options)
-            .await
-            .map_err(|error| write_error(&error))?;
+        let secret = renew_secret(&joined.store.client, is_new).await?;
         let own = joined.identity.own();
         let mut addresses = joined.store.view.borrow().members(&own.id);
         if own.is_member {

@@ -247,7 +247,7 @@ impl Cluster {
         let members = joined.store.client.members().await.map_err(failed)?;
         // After an interrupted `leave` or a `member remove` only its document calls it a member.
         let is_due = |host: &&HostDocument| {
-            view.silent_for(&host.id) >= Some(self.settings.replace_member_after)
+            view.is_lost(&host.id) && view.silent_for(&host.id) >= Some(self.settings.replace_member_after)
                 || members.iter().all(|member| member.name != host.name)
         };
         let Some(lost) = silent.into_iter().find(is_due) else {

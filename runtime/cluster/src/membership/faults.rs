@@ -62,27 +62,36 @@ pub(crate) async fn report_faults(
                 Err(error) => tracing::debug!(error = error.chain(), "cannot report the faults of this host"),
             }
         }
-        let recheck = async {
-            sleep(POLL_INTERVAL).await;
-            let mut probes = JoinSet::new();
-            for host in &faults.unreachable {
-                let (engines, host) = (Arc::clone(&agent.engines), host.clone());
-                probes.spawn(async move { drop(engines.connect(&host).await) });
-            }
-            probes.join_all().await;
-        };
         let view = agent.store.snapshot();
         agent.engines.unreachable.send_if_modified(|hosts| {
             let before = hosts.len();
             hosts.retain(|host| view.is_ready(host));
             hosts.len() != before
         });
+        // A restored backup brings old faults back.
+        let index = stored.map(|stored| stored.index);
+        let replaced = agent.store.until(Duration::MAX, |view| {
+            let now = view.faults.get(&agent.identity.id)?;
+            (Some(now.index) != index && **now != faults).then_some(())
+        });
         tokio::select! {
+            Some(()) = replaced => {}
             _ = images.changed() => {}
             _ = unreachable.changed() => {}
             _ = strays.changed() => {}
             Ok(()) = promotion.changed() => {}
-            () = recheck, if !is_stored || faults != HostFaults::default() => {}
+            () = recheck(&agent, &faults), if !is_stored || faults != HostFaults::default() => {}
         }
     }
+}
+
+/// After a pause, tries the unreachable hosts again.
+async fn recheck(agent: &AgentState, faults: &HostFaults) {
+    sleep(POLL_INTERVAL).await;
+    let mut probes = JoinSet::new();
+    for host in &faults.unreachable {
+        let (engines, host) = (Arc::clone(&agent.engines), host.clone());
+        probes.spawn(async move { drop(engines.connect(&host).await) });
+    }
+    probes.join_all().await;
 }

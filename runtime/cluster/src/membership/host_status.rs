@@ -14,7 +14,7 @@ use berth_wire::docker::ContainerSummary;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::agent::AgentState;
-use crate::agent::documents::{is_anonymous, is_user_network};
+use crate::agent::documents::{MAX_LISTED, is_anonymous, is_user_network};
 use crate::error::ClusterError;
 use crate::identity::machine::{load, memory, now};
 
@@ -29,8 +29,6 @@ const LOAD_STEP: f64 = 0.2;
 const MEMORY_STEPS: u64 = 50;
 /// The longest document: the store takes 1.5 MB, some of which the form needs.
 const MAX_STATUS_BYTES: usize = 1 << 20;
-/// How many images, volumes and networks a host reports; the others count only while it responds.
-pub(crate) const MAX_LISTED: usize = 1_000;
 
 /// Tells what runs here and what the host has, whenever that changes.
 pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {

@@ -52,7 +52,8 @@ impl Router {
                     let created = self.created(host, row["Id"].as_str().unwrap_or_default()).await;
                     order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
-                if order != *wanted {
+                // The store has no time for a container that no engine has listed.
+                if order != *wanted || row["Created"] == 0 {
                     continue 'rows;
                 }
             }

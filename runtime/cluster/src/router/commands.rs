@@ -304,8 +304,8 @@ impl Router {
     pub(super) async fn retire(&self, id: &str, with_volumes: bool) -> bool {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {
-            while let Some(container) = self.placed(id) {
-                if self.store.write(&retire(id, &container, with_volumes)).await != CommitOutcome::Applied {
+            while let Some(removal) = retire(&self.store.snapshot(), id, with_volumes) {
+                if self.store.write(&removal).await != CommitOutcome::Applied {
                     sleep(RETRY_INTERVAL).await;
                 }
             }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::head::Head;
 use super::pins::Pinned;
 use super::request::understand;
+use super::short_ids::is_short_id;
 use super::{Route, Router};
 use crate::agent::steps::remove_if_unused;
 use crate::error::ClusterError;
@@ -50,6 +51,13 @@ impl Router {
         let name = head.parameter("name").unwrap_or_default();
         let mut request = understand(body, &read, name.strip_prefix('/').unwrap_or(&name))?;
         let Some((image, source)) = self.pin_image(&read.config.image).await? else {
+            // The engine could take the name of a silent host's image for an id.
+            if is_short_id(&read.config.image) {
+                return Err(ClusterError::NotFound(format!(
+                    "No such image: {}:latest",
+                    read.config.image
+                )));
+            }
             return local_error();
         };
         self.check_name(&request.name, None).await?;

@@ -1,8 +1,9 @@
 //! The events of all hosts as one stream.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use berth_wire::cluster::HostDocument;
@@ -16,7 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::head::Head;
 use super::{Route, Router};
@@ -78,11 +79,11 @@ impl Router {
         }
     }
 
-    /// Follows every host, and those that join later unless the client named an end.
+    /// Follows every host, and those that join before the end.
     async fn follow_hosts(self: Arc<Self>, head: Head, events: mpsc::Sender<String>) {
         let (mut views, mut streams) = (self.store.view.clone(), JoinSet::new());
-        let mut followed = BTreeSet::new();
-        let start = Since::now();
+        let (mut followed, mut positions) = (BTreeSet::new(), BTreeMap::new());
+        let start = UNIX_EPOCH.elapsed().unwrap_or_default();
         loop {
             let is_first = followed.is_empty();
             for host in self
@@ -90,16 +91,22 @@ impl Router {
                 .into_iter()
                 .filter(|host| followed.insert(host.id.clone()))
             {
-                // A host that is noticed late has had events meanwhile.
+                // A host that is noticed late has had events meanwhile. One that joins again has another id, and resumes.
+                let since = Arc::clone(
+                    positions
+                        .entry(host.name.clone())
+                        .or_insert_with(|| Arc::new(Since::at(start))),
+                );
                 let target = if is_first {
                     head.target.clone()
                 } else {
-                    start.target(&head)
+                    since.target(&head)
                 };
                 let router = Arc::clone(&self);
-                streams.spawn(router.follow_host(host, head.clone(), (target, start), events.clone()));
+                streams.spawn(router.follow_host(host, head.clone(), (target, since), events.clone()));
             }
-            if has_end(&head) || views.changed().await.is_err() {
+            let left = time_left(&head);
+            if left.is_zero() || !matches!(timeout(left, views.changed()).await, Ok(Ok(()))) {
                 break;
             }
         }
@@ -112,25 +119,27 @@ impl Router {
         self: Arc<Self>,
         host: Arc<HostDocument>,
         head: Head,
-        (mut target, mut since): (String, Since),
+        (mut target, since): (String, Arc<Since>),
         events: mpsc::Sender<String>,
     ) {
         loop {
             let lease = self.store.view.borrow().leases.get(&host.id).cloned();
             // The connection to a host that has lost power stays silent. Its next process has another lease.
             let restarted = self.store.until(Duration::MAX, |view| {
-                view.leases
+                let is_new = view
+                    .leases
                     .get(&host.id)
-                    .filter(|now| Some(*now) != lease.as_ref())
-                    .map(drop)
+                    .is_some_and(|now| Some(now) != lease.as_ref());
+                let has_left = host.id != self.identity.id && !view.hosts.contains_key(&host.id);
+                (is_new || has_left).then_some(())
             });
             tokio::select! {
-                result = self.listen(&host, &target, &events, &mut since) => if let Err(error) = result {
+                result = self.listen(&host, &target, &events, &since) => if let Err(error) = result {
                     tracing::debug!(host = host.name, reason = %error, "the events of a host are missing");
                 },
-                _ = restarted, if !has_end(&head) => {}
+                _ = restarted, if !time_left(&head).is_zero() => {}
             }
-            if has_end(&head) || !self.hosts().iter().any(|known| known.id == host.id) {
+            if time_left(&head).is_zero() || !self.hosts().iter().any(|known| known.id == host.id) {
                 return;
             }
             target = since.target(&head);
@@ -143,7 +152,7 @@ impl Router {
         host: &HostDocument,
         target: &str,
         events: &mpsc::Sender<String>,
-        since: &mut Since,
+        since: &Since,
     ) -> Result<(), ClusterError> {
         let failed = |error: hyper::Error| ClusterError::internal("hearing of events", &error);
         let engine = self.engines.connect(&host.id).await?;
@@ -168,7 +177,7 @@ impl Router {
                 if events.send(event).await.is_err() {
                     return Ok(());
                 }
-                *since = Since(u128::from(time) + 1);
+                since.0.store(time.saturating_add(1), Ordering::Relaxed);
             }
             if buffer.len() > MAX_EVENT_BYTES {
                 return Err(ClusterError::unavailable("an event has no end"));
@@ -178,21 +187,27 @@ impl Router {
     }
 }
 
-fn has_end(head: &Head) -> bool {
-    head.parameter("until").is_some_and(|until| !until.is_empty())
+/// How long it is until the end that the client has named.
+fn time_left(head: &Head) -> Duration {
+    let Some(until) = head.parameter("until").filter(|until| !until.is_empty()) else {
+        return Duration::MAX;
+    };
+    let end = Duration::try_from_secs_f64(until.parse().unwrap_or_default()).unwrap_or_default();
+    end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 /// Where a host's stream resumes, in nanoseconds since 1970.
-#[derive(Debug, Clone, Copy)]
-struct Since(u128);
+#[derive(Debug)]
+struct Since(AtomicU64);
 
 impl Since {
-    fn now() -> Self {
-        Self(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos())
+    fn at(time: Duration) -> Self {
+        Self(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).into())
     }
 
-    fn target(self, head: &Head) -> String {
-        let (seconds, nanos) = (self.0 / 1_000_000_000, self.0 % 1_000_000_000);
+    fn target(&self, head: &Head) -> String {
+        let time = Duration::from_nanos(self.0.load(Ordering::Relaxed));
+        let (seconds, nanos) = (time.as_secs(), time.subsec_nanos());
         head.with_parameter("since", &format!("{seconds}.{nanos:09}"))
     }
 }

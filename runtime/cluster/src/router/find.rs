@@ -7,6 +7,7 @@ use berth_scheduler::Container;
 use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
 
+use super::short_ids::{UNIQUE_DIGITS, is_short_id};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -14,8 +15,6 @@ use crate::transport::http::encode;
 
 /// How many execs the router remembers the host of; beyond that all are forgotten, and looked up again.
 const MAX_EXECS: usize = 10_000;
-/// As many digits of an id are no accident of a name.
-const PREFIX: usize = 12;
 /// Longest wait for a container that is on its way to another host.
 const ARRIVAL: Duration = Duration::from_secs(5);
 
@@ -27,7 +26,7 @@ fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, refe
         .strip_suffix(host)
         .and_then(|name| name.strip_suffix('.'));
     !reference.is_empty() && names.any(|name| name == reference || Some(name) == of_host)
-        || reference.len() >= PREFIX && id.starts_with(reference)
+        || reference.len() >= UNIQUE_DIGITS && id.starts_with(reference)
 }
 
 /// Whether a host has a container under the id of one that the cluster has elsewhere: it kept that when it left the cluster, and has
@@ -40,19 +39,32 @@ pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
 }
 
 impl Router {
-    /// The host of a container, and its id. One of this host comes first, unless the cluster has replaced it; then the cluster's
-    /// containers, then those that hosts have reported as their own, and at last the hosts are asked.
+    /// The host of a container, and its id.
     pub(super) async fn find_container(
         self: &Arc<Self>,
         reference: &str,
     ) -> Result<(String, String), ClusterError> {
+        let found = self.find_exact(reference).await;
+        if is_short_id(reference)
+            && found.as_ref().is_err_and(|error| error.status() == 404)
+            && let Some(id) = self.container_id(reference).await?
+        {
+            return self.find_exact(&id).await;
+        }
+        found
+    }
+
+    /// The same without short ids. One of this host comes first, unless the cluster has replaced it; then the cluster's
+    /// containers, then those that hosts have reported as their own, and at last the hosts are asked.
+    async fn find_exact(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
             let document = response
                 .document::<Value>()
                 .ok()
                 .filter(|_| response.status.is_success())?;
-            document["Id"].as_str().map(str::to_owned)
+            let is_exact = !is_short_id(reference) || document["Name"] == format!("/{reference}");
+            document["Id"].as_str().filter(|_| is_exact).map(str::to_owned)
         };
         let own = self
             .engines

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_wire::docker::ImageInspect;
+use berth_wire::docker::{ImageInspect, ImageSummary};
 use http::Method;
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -11,6 +11,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::head::Head;
 use super::{RESPONSE_TIMEOUT, Route, Router};
+use crate::agent::images::familiar;
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
@@ -21,17 +22,37 @@ fn tagged(image: &ImageInspect) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
 }
 
+/// A name as engines list it, without its tag.
+fn repository(name: &str) -> String {
+    familiar(name).rsplit_once(':').unwrap_or_default().0.to_owned()
+}
+
 impl Router {
+    /// The exact reference to the image of a request, and the request's target with it.
+    pub(super) async fn image_target(
+        self: &Arc<Self>,
+        head: &Head,
+        image: &str,
+    ) -> Result<(String, String), ClusterError> {
+        let exact = self.exact_image(image).await?;
+        if exact == image {
+            return Ok((exact, head.target.clone()));
+        }
+        let target = head.with_segment(1, &exact);
+        Ok((exact, target))
+    }
+
     /// Placement copies images, so that a client would not know on how many hosts it has to remove one.
     pub(super) async fn remove_image(
         self: &Arc<Self>,
         head: &Head,
         image: &str,
     ) -> Result<Route, ClusterError> {
+        let (image, target) = self.image_target(head, image).await?;
         let view = self.store.snapshot();
         let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
         let responses = self
-            .ask_some(&image_path(image, "json"), is_asked, RESPONSE_TIMEOUT)
+            .ask_some(&image_path(&image, "json"), is_asked, RESPONSE_TIMEOUT)
             .await;
         let mut holders: Vec<_> = responses
             .into_iter()
@@ -55,12 +76,7 @@ impl Router {
         for (host, _) in &holders {
             let response = self
                 .engines
-                .send(
-                    &host.id,
-                    (Method::DELETE, &head.target),
-                    &Value::Null,
-                    LOCAL_TIMEOUT,
-                )
+                .send(&host.id, (Method::DELETE, &target), &Value::Null, LOCAL_TIMEOUT)
                 .await;
             match response.and_then(BufferedResponse::success) {
                 Ok(response) => {
@@ -81,7 +97,7 @@ impl Router {
         }
         // This host's engine says that there is none.
         let Some(mut removed) = removed else {
-            return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+            return Ok(Route::Forward(self.identity.id.clone(), target));
         };
         for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
             self.remove_unnamed_copies(id).await;
@@ -132,21 +148,52 @@ impl Router {
         }
     }
 
-    /// `docker save`. One host writes the archive, so each name has to mean there what it means in the cluster.
+    /// `docker push`, which has the tag in a parameter. Without one it means all tags of the repository.
+    pub(super) async fn push_image(self: &Arc<Self>, head: &Head, name: &str) -> Result<Route, ClusterError> {
+        let mut names = BTreeSet::new();
+        if let Some(tag) = head.parameter("tag").filter(|tag| !tag.is_empty()) {
+            names.insert(format!("{}:{tag}", repository(name)));
+        } else if name.rsplit('/').next().is_some_and(|last| last.contains(':')) {
+            names.insert(name.to_owned());
+        } else {
+            let lists = self.ask_all("/images/json").await.into_iter();
+            let images = lists.filter_map(|(_, list)| list.ok()?.document::<Vec<ImageSummary>>().ok());
+            let all = images.flatten().flat_map(|image| image.repo_tags);
+            names.extend(all.filter(|other| repository(other) == repository(name)));
+        }
+        let mut images = Vec::new();
+        for name in names {
+            images.extend(
+                self.current_image(&name)
+                    .await?
+                    .map(|(host, image)| (name, host, image.id)),
+            );
+        }
+        self.route_to_all(head, &images, "push").await
+    }
+
+    /// `docker save`.
     pub(super) async fn save_images(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
-            match self.current_image(&name).await? {
-                Some((host, image)) => images.push((name, host, image.id)),
+            let Some((host, image)) = self.current_image(&name).await? else {
                 // This host's engine says that there is none.
-                None => {
-                    return Ok(Route::Forward(
-                        self.identity.id.clone(),
-                        format!("/images/get?names={}", encode(&name)),
-                    ));
-                }
-            }
+                let target = format!("/images/get?names={}", encode(&self.exact_image(&name).await?));
+                return Ok(Route::Forward(self.identity.id.clone(), target));
+            };
+            images.push((name, host, image.id));
         }
+        self.route_to_all(head, &images, "save").await
+    }
+
+    /// One host handles a request about several images, each with its name, a host and its id. So each name has to mean there what
+    /// it means in the cluster.
+    async fn route_to_all(
+        &self,
+        head: &Head,
+        images: &[(String, String, String)],
+        verb: &str,
+    ) -> Result<Route, ClusterError> {
         let hosts: BTreeSet<&String> = images.iter().map(|(_, host, _)| host).collect();
         'hosts: for host in hosts.iter().copied() {
             for (name, _, id) in images.iter().filter(|(_, holder, _)| holder != host) {
@@ -171,7 +218,7 @@ impl Router {
             .map(|(name, host, _)| format!("{name} is on {}", view.host_name(host)))
             .collect();
         Err(ClusterError::Conflict(format!(
-            "no host has all these images ({}): save them one by one",
+            "no host has all these images ({}): {verb} them one by one",
             places.join(", ")
         )))
     }
@@ -193,7 +240,7 @@ impl Router {
         self: &Arc<Self>,
         name: &str,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
-        let target = image_path(name, "json");
+        let target = image_path(&self.exact_image(name).await?, "json");
         let read = |(host, image)| Some((host, serde_json::from_value::<ImageInspect>(image).ok()?));
         let holders = self.holders(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();

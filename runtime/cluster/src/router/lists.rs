@@ -9,6 +9,7 @@ use berth_wire::cluster::HostDocument;
 use http::StatusCode;
 use serde_json::{Value, json};
 
+use super::filters::{matches, parse};
 use super::find::is_stray;
 use super::head::Head;
 use super::merge::{self, Rows};
@@ -20,18 +21,11 @@ use crate::transport::http::BufferedResponse;
 /// Longest wait for what one host has to say of one container.
 const INSPECTION: Duration = Duration::from_secs(10);
 
-/// The filters of a list, in either of the two forms that clients use.
+/// The engine rejects filters that cannot be read.
 fn filters(head: &Head) -> BTreeMap<String, Vec<String>> {
-    let text = head.parameter("filters").unwrap_or_default();
-    let read: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap_or_default();
-    let values = |value: Value| match value {
-        Value::Object(map) => map.into_iter().map(|(name, _)| name).collect(),
-        Value::Array(list) => list.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
-    };
-    read.into_iter()
-        .map(|(kind, value)| (kind, values(value)))
-        .collect()
+    head.parameter("filters")
+        .and_then(|text| parse(&text))
+        .unwrap_or_default()
 }
 
 /// Takes out the filters that engines do not know: classic Swarm's `node`, and the label that this socket adds.
@@ -171,7 +165,7 @@ impl Router {
                 is_stray || !is_replaced(&view, &host.id, id)
             });
             for row in uncreated(&view, &host.id) {
-                if merge::fits(&row, head.flag("all"), &filters)
+                if matches(&row, head.flag("all"), &filters)
                     && rows.iter().all(|known| known["Id"] != row["Id"])
                 {
                     rows.push(row);
@@ -193,7 +187,7 @@ impl Router {
         let view = self.store.snapshot();
         let silence = self.engines.silence(host);
         let mut rows = last_reported(&view, &host.id);
-        rows.retain(|row| merge::fits(row, all, filters));
+        rows.retain(|row| matches(row, all, filters));
         for row in &mut rows {
             let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
             let waits = container.and_then(|one| view.waits(one));

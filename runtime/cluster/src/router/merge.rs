@@ -118,33 +118,6 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
     });
 }
 
-/// Whether a container of a silent host matches the filters of a list, as far as its last report shows.
-pub(super) fn fits(row: &Value, all: bool, filters: &BTreeMap<String, Vec<String>>) -> bool {
-    let label = |wanted: &String| {
-        let (name, value) = wanted
-            .split_once('=')
-            .map_or((wanted.as_str(), None), |(name, value)| (name, Some(value)));
-        let label = row["Labels"][name].as_str();
-        label.is_some() && value.is_none_or(|value| label == Some(value))
-    };
-    let is_running = matches!(row["State"].as_str(), Some("running" | "paused" | "restarting"));
-    (all || is_running || filters.contains_key("status"))
-        && filters.iter().all(|(kind, wanted)| match kind.as_str() {
-            "label" => wanted.iter().all(label),
-            "name" => wanted
-                .iter()
-                .any(|wanted| names_of(row).any(|name| name.contains(wanted.trim_matches(['/', '^', '$'])))),
-            "id" => wanted.iter().any(|wanted| {
-                row["Id"]
-                    .as_str()
-                    .is_some_and(|id| id.starts_with(wanted.as_str()))
-            }),
-            "status" => wanted.iter().any(|wanted| row["State"] == wanted.as_str()),
-            // The report cannot decide it, and an extra row is better than a missing one.
-            _ => true,
-        })
-}
-
 /// Documents of all hosts, each once.
 pub(super) fn once(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
     let mut seen = HashSet::new();
@@ -332,26 +305,6 @@ mod tests {
             .len(),
             1
         );
-    }
-
-    #[test]
-    fn what_was_last_known_is_filtered() {
-        let filters = |text: &str| serde_json::from_str(text).expect("filters");
-        let mut row = row("web", 1);
-        for (all, wanted, found) in [
-            (false, "{}", true),
-            (false, r#"{"label":["a=b"]}"#, true),
-            (false, r#"{"label":["a"]}"#, true),
-            (false, r#"{"label":["a=c"]}"#, false),
-            (false, r#"{"name":["^/web$"]}"#, true),
-            (false, r#"{"name":["db"]}"#, false),
-            (false, r#"{"status":["exited"]}"#, false),
-        ] {
-            assert_eq!(fits(&row, all, &filters(wanted)), found, "{wanted}");
-        }
-        row["State"] = json!("exited");
-        assert!(!fits(&row, false, &filters("{}")) && fits(&row, true, &filters("{}")));
-        assert!(fits(&row, false, &filters(r#"{"status":["exited"]}"#)));
     }
 
     #[test]

@@ -35,6 +35,8 @@ impl Router {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         };
         let (host, id) = self.find_container(reference).await?;
+        let network = &self.exact_network(&host, network).await?;
+        let target = head.with_segment(1, network);
         let done = if head.segments().last().is_some_and(|action| action == "connect") {
             "connected"
         } else {
@@ -44,7 +46,7 @@ impl Router {
             self.check_network_host(network, &host, reference).await?;
         }
         if host == self.identity.id {
-            return self.change((host, &id), head.target.clone(), body, done).await;
+            return self.change((host, &id), target, body, done).await;
         }
         let engine = self.engines.on(&host);
         if id != reference && engine.container(reference).await?.is_none() {
@@ -69,7 +71,7 @@ impl Router {
             ensure_network(&self.agent, &host, network_id, &network_body(&here), keeps_subnet).await?;
             remove_if_unused(&self.agent, network_id).await;
         }
-        self.change((host, &id), head.target.clone(), body, done).await
+        self.change((host, &id), target, body, done).await
     }
 
     /// Refuses a network that is neither on the container's host nor here, but on another host: `network ls` shows it.
@@ -143,6 +145,7 @@ impl Router {
         head: &Head,
         name: &str,
     ) -> Result<Route, ClusterError> {
+        let name = &self.exact_network(&self.identity.id, name).await?;
         let has = |inventory: &Inventory| network_id_in(inventory, name).is_some();
         let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
         // A network keeps its id in a move, and the old host may still have its copy.
@@ -165,7 +168,10 @@ impl Router {
                 view.host_name(&host)
             ))),
             Some((host, _)) => Ok(Route::Forward(host, head.target.clone())),
-            None => Ok(Route::Forward(self.identity.id.clone(), head.target.clone())),
+            None => Ok(Route::Forward(
+                self.identity.id.clone(),
+                head.with_segment(1, name),
+            )),
         }
     }
 }

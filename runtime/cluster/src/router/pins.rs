@@ -14,6 +14,7 @@ use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body, shared_with};
 use crate::agent::references::PIN_PREFIX;
 use crate::error::ClusterError;
+use crate::state::view::View;
 use crate::transport::http::encode;
 
 /// The hosts that have an object, each with its document; null for a host that does not respond.
@@ -40,17 +41,17 @@ impl Router {
         if response.status.is_success() {
             return Ok(vec![(own.clone(), response.document().unwrap_or_default())]);
         }
-        Ok(self.other_holders(target, has).await)
+        Ok(self.other_holders(&self.store.snapshot(), target, has).await)
     }
 
     /// The other hosts that have an object; those that respond come first.
     pub(super) async fn other_holders(
         self: &Arc<Self>,
+        view: &View,
         target: &str,
         has: impl Fn(&Inventory) -> bool,
     ) -> Holders {
         let own = &self.identity.id;
-        let view = self.store.snapshot();
         let responses = self
             .ask_some(
                 target,
@@ -198,9 +199,12 @@ impl Router {
         name: &str,
         is_bound_here: bool,
     ) -> Result<Option<String>, ClusterError> {
-        let id_in = |inventory: &Inventory| network_id_in(inventory, name).map(str::to_owned);
+        let exact = self.exact_network(&self.identity.id, name).await?;
+        let id_in = |inventory: &Inventory| network_id_in(inventory, &exact).map(str::to_owned);
         let holders = self
-            .holders(&format!("/networks/{}", encode(name)), |one| id_in(one).is_some())
+            .holders(&format!("/networks/{}", encode(&exact)), |one| {
+                id_in(one).is_some()
+            })
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
             // As on one host, the network has to be there at the start; the client will make it where it asks.

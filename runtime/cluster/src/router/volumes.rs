@@ -16,9 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::head::Head;
 use super::pins::{Holders, add};
 use super::{Route, Router};
-use crate::agent::documents::{COMPOSE_PROJECT, is_anonymous, pick};
+use crate::agent::documents::{COMPOSE_PROJECT, MAX_LISTED, is_volume_reported, pick};
 use crate::error::ClusterError;
-use crate::membership::host_status::MAX_LISTED;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
@@ -60,10 +59,12 @@ impl Router {
             self.store.until_synced().await;
             self.store.require_synced()?;
         }
-        let others = self.other_holders(&path, |inventory| inventory.volumes.contains(name));
+        // One view decides which hosts count as lost, so that each is asked.
+        let view = self.store.snapshot();
+        let others = self.other_holders(&view, &path, |inventory| inventory.volumes.contains(name));
         let mut others = self.rank_twins(name, others.await).await;
         if others.is_empty() && (own.is_none() || is_placeholder) {
-            others = self.unreported_holders(name).await?;
+            others = self.unreported_holders(&view, name).await?;
         }
         Ok(match own {
             None if others.is_empty() => Location::Nowhere,
@@ -78,8 +79,7 @@ impl Router {
     }
 
     /// Lost hosts that have a volume and could not report it. One that is cut off from the store may still respond.
-    async fn unreported_holders(self: &Arc<Self>, name: &str) -> Result<Holders, ClusterError> {
-        let view = self.store.snapshot();
+    async fn unreported_holders(self: &Arc<Self>, view: &View, name: &str) -> Result<Holders, ClusterError> {
         let mut silent = self
             .silent_hosts
             .lock()
@@ -98,13 +98,19 @@ impl Router {
                 Err(_) => drop(silent.insert(host.id.clone(), Instant::now())),
             }
         }
-        let is_unknown = |host: &&String| view.restored.contains_key(*host) && view.hosts.contains_key(*host);
+        let is_unknown = |host: &&String| {
+            let is_cut = view
+                .status
+                .get(*host)
+                .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
+            (is_cut || view.restored.contains_key(*host)) && view.hosts.contains_key(*host)
+        };
         let unknown = silent.keys().find(is_unknown).cloned();
         *self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner) = silent;
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
-                "{host} may have a volume {name}: it has not reported its volumes since the store was restored. If that host is \
-                 gone for good: berth hosts rm {host}"
+                "{host} may have a volume {name}: it is silent, and the store was restored or the host has {MAX_LISTED} volumes \
+                 or more. If that host is gone for good: berth hosts rm {host}"
             ))),
             _ => Ok(holders),
         }
@@ -245,11 +251,8 @@ impl Router {
     /// Waits until the store has a host's volume: were the host lost before, another one would make an empty twin. False after a
     /// timeout.
     pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
-        let is_reported = |view: &View| {
-            let volumes = &view.status.get(host)?.inventory.volumes;
-            (volumes.contains(name) || volumes.len() >= MAX_LISTED).then_some(())
-        };
-        is_anonymous(name) || self.store.until(QUORUM_TIMEOUT, is_reported).await.is_some()
+        let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
+        self.store.until(QUORUM_TIMEOUT, is_reported).await.is_some()
     }
 
     /// Fails on a host that is cut off, which cannot know whether another host has a volume.

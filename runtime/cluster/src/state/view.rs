@@ -23,7 +23,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     pub(crate) state: State,
-    /// Since when hosts have no lease, as far as it was seen.
+    /// Since when hosts are lost or stopped, as far as it was seen.
     silent: BTreeMap<String, Instant>,
     /// The store was read: a host that is not here does not belong to the cluster.
     pub(crate) is_known: bool,
@@ -78,8 +78,8 @@ impl View {
     fn note_silence(&mut self) {
         let state = &self.state;
         self.silent
-            .retain(|id, _| state.hosts.contains_key(id) && state.is_lost(id));
-        for id in state.hosts.keys().filter(|id| state.is_lost(id)) {
+            .retain(|id, _| state.hosts.contains_key(id) && !state.is_ready(id));
+        for id in state.hosts.keys().filter(|id| !state.is_ready(id)) {
             self.silent.entry(id.clone()).or_insert_with(Instant::now);
         }
     }
@@ -96,7 +96,7 @@ impl View {
         labels
     }
 
-    /// For how long a host has had no lease; `None` if it has one.
+    /// For how long a host has been lost or stopped; `None` if it is ready.
     pub(crate) fn silent_for(&self, id: &str) -> Option<Duration> {
         self.silent.get(id).map(Instant::elapsed)
     }
@@ -117,7 +117,11 @@ impl View {
         HostRow {
             host: host.clone(),
             is_own: host.id == own,
-            silent: self.silent_for(&host.id).map(|silent| silent.as_secs()),
+            // The view may still have the lease that this host left when it stopped.
+            silent: self
+                .silent_for(&host.id)
+                .filter(|_| host.id != own || self.is_lost(own))
+                .map(|silent| silent.as_secs()),
             running: count(running.count()),
             containers: count(self.remaining_on(&host.id).count()),
             load: status.map_or(0.0, |status| status.load),

@@ -91,11 +91,13 @@ impl<'a> Round<'a, '_> {
 
     /// The host that still has all copies of a group that was placed elsewhere, if it is back.
     fn returned_holder(&self, group: &Group<'a>) -> Option<&'a str> {
-        let holder = intact_instance(&group.first())?.host.as_str();
-        let has_all = group
-            .members
-            .iter()
-            .all(|member| intact_instance(member).is_some_and(|instance| instance.host == holder));
+        let holder = group.first().container.intact_instance()?.host.as_str();
+        let has_all = group.members.iter().all(|member| {
+            member
+                .container
+                .intact_instance()
+                .is_some_and(|instance| instance.host == holder)
+        });
         let is_elsewhere = group.members.iter().any(|member| member.placement.host != holder);
         (has_all && is_elsewhere && self.state.is_ready(holder)).then_some(holder)
     }
@@ -363,7 +365,7 @@ impl<'a> Round<'a, '_> {
         let is_stranded = |instance: &&Placement| {
             self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host)
         };
-        intact_instance(member).filter(is_stranded)
+        member.container.intact_instance().filter(is_stranded)
     }
 
     /// Places the members that are elsewhere on a host. A planned move passes the hosts that have failed with it so far.
@@ -431,7 +433,10 @@ impl<'a> Round<'a, '_> {
         }
         // Without a handover, a host that is there removes its instance before the next one takes over.
         let evicts = !is_lost && container.is_taken() && plan.handover.is_empty();
-        let back = intact_instance(member).filter(|instance| instance.host == host);
+        let back = member
+            .container
+            .intact_instance()
+            .filter(|instance| instance.host == host);
         let placement = back.cloned().unwrap_or_else(|| Placement {
             host: host.to_owned(),
             generation: member.placement.generation + 1,
@@ -452,17 +457,6 @@ impl<'a> Round<'a, '_> {
             writes.delete(keys::container(id, "order"));
         }
     }
-}
-
-/// The place of a member's instance, if that was made and nothing has evicted it.
-fn intact_instance<'a>(member: &Member<'a>) -> Option<&'a Placement> {
-    let container = member.container;
-    let is_evicted = !container.is_taken() && container.plan.as_ref().is_some_and(|plan| plan.is_final);
-    let report = container
-        .report
-        .as_ref()
-        .filter(|report| report.is_created && !is_evicted)?;
-    Some(&report.value.placement)
 }
 
 /// A reason that names the data which does not move with a container.

@@ -72,6 +72,7 @@ impl<'a, 't> Round<'a, 't> {
         self.collect_evictions();
         self.unregister_lost_hosts();
         self.unmark_restored_hosts();
+        self.forget_replaced_records();
         for group in groups(self.state.containers.iter()) {
             if !group.is_awaited(self.state) {
                 self.reconcile_group(&group);
@@ -171,6 +172,34 @@ impl<'a, 't> Round<'a, 't> {
             if is_done {
                 let mut writes = self.writes();
                 self.send(writes.delete(keys::of("restored", host)));
+            }
+        }
+    }
+
+    /// A container of a backup whose name a confirmed one has was removed or renamed since. Its host claims a renamed one back.
+    fn forget_replaced_records(&mut self) {
+        let state = self.state;
+        if state.restored.is_empty() {
+            return;
+        }
+        let is_confirmed = |one: &&Container| one.is_settled() && !state.is_unconfirmed(one);
+        let names: BTreeSet<&str> = state
+            .containers
+            .values()
+            .filter(is_confirmed)
+            .map(Container::name)
+            .collect();
+        for (id, container) in &state.containers {
+            if let Some(host) = state.awaited_host(container)
+                && names.contains(container.name())
+            {
+                let mut writes = self.writes();
+                self.send(
+                    writes
+                        .if_missing(keys::of("leases", host))
+                        .if_unchanged(id, container)
+                        .forget(id),
+                );
             }
         }
     }

@@ -50,7 +50,7 @@ fn a_host_removes_an_evicted_copy_before_it_makes_another_of_that_name() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.run_as("old", &named("web"));
     cluster.stalled.insert("a");
-    assert!(cluster.write(&retire("old", &cluster.state.containers["old"], false)));
+    assert!(cluster.write(&retire(&cluster.state, "old", false).unwrap()));
     cluster.write(&submit("new", &named("web")));
     cluster.wait(0);
     let Some((_, Step::Write(take))) = cluster.next_steps("a").into_iter().next() else {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::writes::text;
 use crate::{
     Agent, ContainerStatus, Failure, HANDOVER_FACT, Health, Instance, Local, Pin, Request, Rule, RunState,
-    Scheduler, State, Step, Tie, explain, keys, submit,
+    Scheduler, State, Step, Tie, explain, keys, submit, writes_after_restore,
 };
 
 pub(super) const GIB: u64 = 1 << 30;
@@ -205,22 +205,25 @@ impl Cluster {
     /// Lets milliseconds pass, and then runs scheduler and agents until they are idle.
     pub(super) fn wait(&mut self, span: u64) {
         self.now += span;
-        for _ in 0..200 {
-            let transactions = self.decide();
-            let mut is_idle = transactions.is_empty();
-            for transaction in transactions {
-                self.write(&transaction);
-            }
-            for host in self.locals.keys().cloned().collect::<Vec<_>>() {
-                if !self.state.is_lost(&host) && !self.stalled.contains(host.as_str()) {
-                    is_idle &= !self.act(&host);
-                }
-            }
-            if is_idle {
-                return;
+        assert!(
+            (0..200).any(|_| !self.step()),
+            "the cluster does not come to rest"
+        );
+    }
+
+    /// One round of the scheduler and of each agent; false if all were idle.
+    pub(super) fn step(&mut self) -> bool {
+        let transactions = self.decide();
+        let mut has_acted = !transactions.is_empty();
+        for transaction in transactions {
+            self.write(&transaction);
+        }
+        for host in self.locals.keys().cloned().collect::<Vec<_>>() {
+            if !self.state.is_lost(&host) && !self.stalled.contains(host.as_str()) {
+                has_acted |= self.act(&host);
             }
         }
-        panic!("the cluster does not come to rest");
+        has_acted
     }
 
     /// One step for each container of a host; false if there was none.
@@ -228,7 +231,9 @@ impl Cluster {
         let steps = self.next_steps(host);
         for (id, step) in &steps {
             match step {
-                Step::Write(transaction) | Step::Release(transaction) => _ = self.write(transaction),
+                Step::Write(transaction) | Step::Release(transaction) | Step::Confirm(transaction) => {
+                    _ = self.write(transaction)
+                }
                 Step::Fetch | Step::Prefetch(_) => self.fetch(host, id),
                 Step::Create => self.create(host, id),
                 Step::Start | Step::Stop => self.start_or_stop(host, id, *step == Step::Start),
@@ -366,6 +371,19 @@ impl Cluster {
             .iter()
             .filter(|(_, local)| run_state(local) == Some(RunState::Running));
         hosts.map(|(host, _)| host.as_str()).collect()
+    }
+
+    /// Goes back to a backup as `berth restore` does.
+    pub(super) fn restore(&mut self, backup: impl FnOnce(&mut Self)) {
+        backup(self);
+        let keys = self
+            .keys
+            .iter()
+            .map(|(key, (value, _))| (key.clone(), value.clone()));
+        self.write(&Transaction {
+            conditions: Vec::new(),
+            writes: writes_after_restore(&keys.collect()),
+        });
     }
 
     /// The store as it is now.

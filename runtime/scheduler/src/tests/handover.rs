@@ -136,7 +136,7 @@ fn a_container_that_is_removed_during_its_move_stays_removed() {
     cluster.run(&on("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
-    assert!(cluster.write(&retire("web", &cluster.state.containers["web"], true)));
+    assert!(cluster.write(&retire(&cluster.state, "web", true).unwrap()));
     assert_eq!(
         cluster
             .state

@@ -1,41 +1,50 @@
 //! What a backup says about hosts and their containers is out of date when it is restored.
 
-use berth_store::{Command, Key, Kind, Put, Store, Value};
+use std::collections::BTreeMap;
+
+use berth_store::{Command, Key, Kind, NodeView, Put, Store};
 use berth_wire::cluster::DIRECTORY;
+use berth_wire::transaction::Write;
+
+use super::restore::Restore;
 
 /// The keys on which the registrations of containers hang.
 const ENGINE_LEASES: &str = "/_berth/leases";
 
-/// Ends the leases of engines and hosts, and marks each host as restored.
+/// Ends the leases of engines, and applies [`Restore::cluster_writes`].
 ///
 /// An engine then registers its containers again; it would otherwise renew the keys of those that were removed after the backup.
-/// The scheduler leaves the containers of a marked host alone until that host has a new lease, corrects their records and deletes its mark.
-pub(super) fn invalidate(store: &mut Store) {
-    for leases in [ENGINE_LEASES, &format!("{DIRECTORY}/leases")] {
-        if let Ok(key) = Key::parse(leases) {
-            let (dir, recursive) = (true, true);
-            apply(store, Kind::Delete { key, dir, recursive });
-        }
+pub(super) fn invalidate(store: &mut Store, options: &Restore) {
+    let mut keys = BTreeMap::new();
+    if let Ok(directory) = Key::parse(DIRECTORY)
+        && let Ok(directory) = store.view().get(&directory, true)
+    {
+        collect(&directory, &mut keys);
     }
-    let hosts = Key::parse(format!("{DIRECTORY}/hosts")).ok();
-    let hosts = hosts.and_then(|hosts| store.view().get(&hosts, false).ok());
-    for host in hosts.into_iter().flat_map(|hosts| hosts.nodes) {
-        if let Ok(key) = Key::parse([DIRECTORY.as_bytes(), b"/restored/", host.key.name()].concat()) {
-            let mark = Put {
-                key,
-                value: Value::default(),
-                dir: false,
-                ttl: None,
-                refresh: false,
-                lease: None,
-            };
-            apply(store, Kind::Set(mark));
-        }
+    let mut writes = (options.cluster_writes)(&keys);
+    writes.push(Write::delete(ENGINE_LEASES.to_owned()));
+    for kind in writes.iter().filter_map(command) {
+        let cluster_ms = store.cluster_ms();
+        // Deleting a key that the backup lacks fails, and changes nothing.
+        drop(store.apply(&Command { cluster_ms, kind }));
     }
 }
 
-/// Deleting a key that the backup lacks fails, and changes nothing.
-fn apply(store: &mut Store, kind: Kind) {
-    let cluster_ms = store.cluster_ms();
-    drop(store.apply(&Command { cluster_ms, kind }));
+fn collect(node: &NodeView, keys: &mut BTreeMap<String, String>) {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if let Some(value) = &node.value {
+        keys.insert(text(node.key.as_bytes()), text(value));
+    }
+    node.nodes.iter().for_each(|child| collect(child, keys));
+}
+
+fn command(write: &Write) -> Option<Kind> {
+    Some(match write {
+        Write::Set(set) => Kind::Set(Put::file(Key::parse(&set.key).ok()?, set.value.as_bytes())),
+        Write::Delete(delete) => Kind::Delete {
+            key: Key::parse(&delete.key).ok()?,
+            dir: true,
+            recursive: true,
+        },
+    })
 }

@@ -8,8 +8,9 @@ use crate::disk::{Disk, DiskError, Identity, NewMember};
 use crate::error::BootstrapError;
 use berth_replica::{HardState, Member, Persist, Roster, SnapshotMark};
 use berth_store::{Restorer, Store};
+use berth_wire::transaction::Write;
 use rustix::fs::FlockOperation;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -29,6 +30,8 @@ pub struct Restore {
     pub initial_cluster: Option<InitialCluster>,
     /// A database of etcd may lack the checksum at its end.
     pub skip_hash_check: bool,
+    /// Given the backup's keys about hosts and their containers, the values to set and the keys or directories to delete.
+    pub cluster_writes: fn(&BTreeMap<String, String>) -> Vec<Write>,
 }
 
 /// A member that was restored.
@@ -102,7 +105,7 @@ pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError>
     check_place(&options.data_dir)?;
     let (head, digest, mut store) = read(file, options.skip_hash_check)?;
     let index = store.index();
-    outdated::invalidate(&mut store);
+    outdated::invalidate(&mut store, options);
     let new_member = new_member(options, &digest, store.index() - index)?;
     let draft = draft(&options.data_dir);
     let place = |source| RestoreError::Place {

@@ -157,6 +157,7 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> Restore {
             existing: false,
         }),
         skip_hash_check: false,
+        cluster_writes: |_| Vec::new(),
     }
 }
 

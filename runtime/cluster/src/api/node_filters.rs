@@ -1,0 +1,33 @@
+//! The filters of `docker node ls`. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_wire::cluster::HostRow;
+
+use crate::error::ClusterError;
+
+/// Keeps the hosts that have all wanted labels, and match one value of each other filter.
+pub(super) fn apply(
+    rows: &mut Vec<HostRow>,
+    filters: &BTreeMap<String, Vec<String>>,
+) -> Result<(), ClusterError> {
+    for (kind, values) in filters.iter().filter(|(_, values)| !values.is_empty()) {
+        let has_prefix = |text: &str| values.iter().any(|prefix| text.starts_with(prefix));
+        let has_labels = |labels: &BTreeMap<String, String>| {
+            values.iter().all(|wanted| match wanted.split_once('=') {
+                Some((name, value)) => labels.get(name).is_some_and(|known| known == value),
+                None => labels.contains_key(wanted),
+            })
+        };
+        match kind.as_str() {
+            "id" => rows.retain(|row| has_prefix(&row.host.id)),
+            "name" => rows.retain(|row| has_prefix(&row.host.name)),
+            "label" => rows.retain(|row| has_labels(&row.host.labels)),
+            "node.label" => rows.retain(|row| has_labels(&row.settings.labels)),
+            "role" => rows.retain(|_| values.iter().any(|role| role == "manager")),
+            "membership" => rows.retain(|_| values.iter().any(|state| state == "accepted")),
+            _ => return Err(ClusterError::bad_request(format!("invalid filter '{kind}'"))),
+        }
+    }
+    Ok(())
+}

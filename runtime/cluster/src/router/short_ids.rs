@@ -1,0 +1,118 @@
+//! A reference such as `db` is both a name and the beginning of an id. Each engine knows only its own objects, so the router applies
+//! Docker's rule to all hosts: a name wins, and a short id has to be unique.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use http::StatusCode;
+use serde_json::Value;
+
+use super::networks::network_id_in;
+use super::{RESPONSE_TIMEOUT, Router};
+use crate::error::ClusterError;
+use crate::transport::http::{encode, image_path};
+
+/// With this many digits, the beginning of an id is unique and no accident of a name.
+pub(super) const UNIQUE_DIGITS: usize = 12;
+
+pub(super) fn is_short_id(reference: &str) -> bool {
+    (1..UNIQUE_DIGITS).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+impl Router {
+    /// The only id that begins with a reference, among those that engines find at `target` and those that the store has.
+    async fn unique_id(
+        self: &Arc<Self>,
+        reference: &str,
+        target: &str,
+        mut ids: BTreeSet<String>,
+    ) -> Result<Option<String>, ClusterError> {
+        ids.retain(|id| id.starts_with(reference));
+        let view = self.store.snapshot();
+        let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
+        for (_, response) in self.ask_some(target, is_asked, RESPONSE_TIMEOUT).await {
+            if let Some(response) = response.ok().filter(|one| one.status != StatusCode::NOT_FOUND) {
+                let document: Value = response.success()?.document().unwrap_or_default();
+                ids.extend(document["Id"].as_str().map(str::to_owned));
+            }
+        }
+        if ids.len() > 1 {
+            return Err(ClusterError::bad_request(format!(
+                "multiple IDs found with provided prefix: {reference}"
+            )));
+        }
+        Ok(ids.pop_first())
+    }
+
+    /// The full id for a short one that is no container's name.
+    pub(super) async fn container_id(self: &Arc<Self>, short: &str) -> Result<Option<String>, ClusterError> {
+        let view = self.store.snapshot();
+        let lost = view.hosts.keys().filter(|host| view.is_lost(host));
+        let listed = lost.flat_map(|host| view.listed_on(host)).map(|one| &one.id);
+        let stored = listed.chain(view.containers.keys()).cloned().collect();
+        self.unique_id(short, &format!("/containers/{short}/json"), stored)
+            .await
+    }
+
+    /// A reference to the same image that no engine can take for a short id.
+    pub(super) async fn exact_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
+        if !is_short_id(reference) {
+            return Ok(reference.to_owned());
+        }
+        let name = format!("{reference}:latest");
+        let target = image_path(&name, "json");
+        let holders = self.holders(&target, |host| {
+            host.images.values().any(|names| names.contains(&name))
+        });
+        if !holders.await?.is_empty() {
+            return Ok(name);
+        }
+        let id = self
+            .unique_id(reference, &image_path(reference, "json"), BTreeSet::new())
+            .await?;
+        Ok(id.unwrap_or(name))
+    }
+
+    /// The same for a network. A name means that of `host`, if it has one.
+    pub(super) async fn exact_network(
+        self: &Arc<Self>,
+        host: &str,
+        reference: &str,
+    ) -> Result<String, ClusterError> {
+        let is_named = |network: &Value| network["Name"] == reference;
+        if !is_short_id(reference)
+            || self
+                .engines
+                .on(host)
+                .network(reference)
+                .await?
+                .as_ref()
+                .is_some_and(is_named)
+        {
+            return Ok(reference.to_owned());
+        }
+        let (view, target) = (self.store.snapshot(), format!("/networks/{}", encode(reference)));
+        let mut named = BTreeSet::new();
+        for (host, response) in self.ask_all(&target).await {
+            let network = response.map(|response| response.document::<Value>().unwrap_or_default());
+            let id = match &network {
+                Ok(network) => network["Id"].as_str().filter(|_| is_named(network)),
+                Err(_) => view
+                    .status
+                    .get(&host.id)
+                    .and_then(|status| network_id_in(&status.inventory, reference)),
+            };
+            named.extend(id.map(str::to_owned));
+        }
+        let id = match named.len() {
+            0 => self.unique_id(reference, &target, BTreeSet::new()).await?,
+            1 => named.pop_first(),
+            _ => {
+                return Err(ClusterError::Conflict(format!(
+                    "several hosts have a network {reference}: name it by its id"
+                )));
+            }
+        };
+        Ok(id.unwrap_or_else(|| reference.to_owned()))
+    }
+}

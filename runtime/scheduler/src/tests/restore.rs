@@ -1,0 +1,128 @@
+//! A restored backup repeats no command, and undoes none that follows it.
+
+use berth_wire::cluster::Availability;
+
+use super::cluster::{Cluster, on};
+use crate::{keys, order, retire, submit};
+
+const HOSTS: [&str; 3] = ["a", "b", "c"];
+
+fn web_on_a() -> Cluster {
+    let mut cluster = Cluster::of(&HOSTS);
+    assert_eq!(cluster.run(&on("web", "a")), "a");
+    cluster
+}
+
+fn start(cluster: &mut Cluster, hosts: &[&str]) {
+    hosts.iter().for_each(|host| cluster.revive(host));
+    cluster.wait(0);
+    cluster.wait(120_000);
+}
+
+fn move_web(cluster: &mut Cluster, to: &str) {
+    assert!(cluster.write(&order("web", &cluster.state.containers["web"], to)));
+}
+
+fn remove(cluster: &mut Cluster, id: &str) {
+    assert!(cluster.write(&retire(&cluster.state, id, false).unwrap()));
+    cluster.wait(0);
+}
+
+#[test]
+fn a_drain_in_the_backup_moves_nothing() {
+    let mut cluster = Cluster::of(&HOSTS);
+    cluster.make("a", Availability::Drain);
+    let backup = cluster.backup();
+    cluster.make("a", Availability::Active);
+    cluster.run(&on("web", "a"));
+    cluster.restore(backup);
+    start(&mut cluster, &HOSTS);
+    assert_eq!(cluster.running("web"), ["a"]);
+    assert_eq!(cluster.state.availability("a"), Availability::Pause);
+}
+
+#[test]
+fn a_backup_from_any_step_of_a_move_changes_no_container() {
+    for (steps, is_removed) in (0..8).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let mut cluster = web_on_a();
+        move_web(&mut cluster, "b");
+        (0..steps).for_each(|_| _ = cluster.step());
+        let backup = cluster.backup();
+        cluster.wait(0);
+        if is_removed {
+            remove(&mut cluster, "web");
+        }
+        cluster.steps.clear();
+        cluster.restore(backup);
+        start(&mut cluster, &HOSTS);
+        assert!(cluster.steps.is_empty(), "{steps}: {:?}", cluster.steps);
+        let host = cluster.state.containers.get("web").and_then(|web| web.host());
+        assert_eq!(host, (!is_removed).then_some("b"), "{steps}");
+    }
+}
+
+#[test]
+fn a_restore_at_any_step_of_a_move_leaves_one_instance() {
+    for steps in 0..8 {
+        let mut cluster = web_on_a();
+        move_web(&mut cluster, "b");
+        (0..steps).for_each(|_| _ = cluster.step());
+        cluster.restore(cluster.backup());
+        start(&mut cluster, &HOSTS);
+        assert_eq!(cluster.running("web").len(), 1, "{steps}: {:?}", cluster.steps);
+    }
+}
+
+#[test]
+fn a_request_in_the_backup_creates_nothing() {
+    let mut cluster = Cluster::of(&HOSTS);
+    cluster.write(&submit("web", &on("web", "a")));
+    cluster.restore(cluster.backup());
+    start(&mut cluster, &HOSTS);
+    assert!(cluster.steps.is_empty() && cluster.state.containers.is_empty());
+}
+
+#[test]
+fn a_removal_reaches_an_instance_that_is_newer_than_the_backup() {
+    for moves in [&["b"][..], &["b", "a"]] {
+        let mut cluster = web_on_a();
+        let backup = cluster.backup();
+        for host in moves {
+            move_web(&mut cluster, host);
+            cluster.wait(0);
+        }
+        cluster.restore(backup);
+        start(&mut cluster, &["c"]);
+        remove(&mut cluster, "web");
+        start(&mut cluster, &HOSTS);
+        assert!(cluster.running("web").is_empty(), "{moves:?}");
+        assert!(cluster.state.containers.is_empty() && cluster.state.evictions.is_empty());
+    }
+}
+
+#[test]
+fn a_name_belongs_to_the_container_that_a_host_has_confirmed() {
+    let mut cluster = web_on_a();
+    let backup = cluster.backup();
+    remove(&mut cluster, "web");
+    cluster.run_as("successor", &on("web", "b"));
+    cluster.restore(backup);
+    start(&mut cluster, &["b", "c"]);
+    assert_eq!(Vec::from_iter(cluster.state.containers.keys()), ["successor"]);
+    cluster.put(&keys::of("hosts", "a"), None);
+    cluster.wait(0);
+    assert!(cluster.running("web").is_empty());
+}
+
+#[test]
+fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
+    let mut cluster = Cluster::of(&HOSTS);
+    let backup = cluster.backup();
+    cluster.run(&on("web", "a"));
+    cluster.lose(&["a"]);
+    cluster.restore(backup);
+    start(&mut cluster, &["b", "c"]);
+    remove(&mut cluster, "web");
+    start(&mut cluster, &["a"]);
+    assert!(cluster.running("web").is_empty() && cluster.state.evictions.is_empty());
+}

@@ -1,0 +1,94 @@
+//! `docker node` and `docker swarm` honour their filters, versions and options.
+
+use berth_harness::{Hosts, need_root, request_unix, until};
+
+use crate::{PATIENCE, berth, cluster, door, listed};
+
+#[test]
+fn lists_are_filtered_and_an_outdated_update_is_rejected() {
+    let hosts = cluster(2);
+    let docker = door(&hosts, 0);
+    let inspect = |format: &str| docker.ok(&["node", "inspect", "-f", format, "host1"]);
+    let version = inspect("{{.Version.Index}}");
+    hosts.berth(1, &["hosts", "label", "host1", "zone=eu"]).ok();
+    hosts.berth(1, &["drain", "host1"]).ok();
+    let activate = |version: &str| {
+        let (target, body) = (
+            format!("/nodes/host1/update?version={version}"),
+            br#"{"Availability":"active"}"#,
+        );
+        request_unix(&hosts.path(0, "berth.sock"), "POST", &target, &[], body)
+            .unwrap()
+            .status
+    };
+    assert_eq!(activate(&version), 409);
+    assert_eq!(inspect("{{.Spec.Availability}}"), "drain");
+
+    let list = |filter: &str| docker.run(&["node", "ls", "--format", "{{.Hostname}}", "-f", filter]);
+    for (filter, names) in [
+        ("name=host0", "host0"),
+        ("node.label=zone=eu", "host1"),
+        ("label=zone", ""),
+        ("role=worker", ""),
+        ("role=manager", "host0\nhost1"),
+    ] {
+        assert_eq!(list(filter).ok(), names, "{filter}");
+    }
+    list("colour=red").refused("invalid filter 'colour'");
+    assert_eq!(activate("1"), 200, "the only version of older builds");
+}
+
+#[test]
+fn a_host_joins_drained_under_a_name_of_its_own_and_is_down_when_stopped() {
+    need_root();
+    let (mut hosts, name) = (Hosts::start(&berth(), 2), "n".repeat(59));
+    for at in 0..2 {
+        hosts.process(at).kill();
+        hosts.begin(at, &name);
+    }
+    let docker = &hosts.docker(0)[0];
+    docker
+        .run(&["swarm", "init", "--autolock"])
+        .refused("--autolock is not supported");
+    docker.ok(&["swarm", "init"]);
+    let token = docker.ok(&["swarm", "join-token", "-q", "worker"]);
+    hosts.docker(1)[0].ok(&[
+        "swarm",
+        "join",
+        "--availability",
+        "drain",
+        "--token",
+        &token,
+        "192.0.2.1:2377",
+    ]);
+    let expect = |state: &str| {
+        until(state, PATIENCE, || {
+            let format = "{{.Spec.Availability}} {{.Status.State}}";
+            let node = docker.run(&["node", "inspect", "-f", format, &format!("{name}-2")]);
+            (node.stdout.trim() == state).then_some(())
+        });
+    };
+    expect("drain ready");
+    assert!(hosts.process(1).stop().success());
+    expect("drain down");
+    assert!(listed(&hosts, 0)[1]["silent"].is_u64());
+}
+
+#[test]
+fn printing_the_token_brings_no_revoked_one_back() {
+    let hosts = cluster(2);
+    let request = |at: u8, method: &str, target: &str| {
+        let response = request_unix(&hosts.path(at, "berth.sock"), method, target, &[], b"").unwrap();
+        assert_eq!(response.status, 200);
+        response
+    };
+    let token = |at: u8| request(at, "GET", "/swarm").json()["JoinTokens"]["Worker"].clone();
+    for _ in 0..20 {
+        let revoked = token(0);
+        std::thread::scope(|scope| {
+            scope.spawn(|| token(1));
+            request(0, "POST", "/swarm/update?rotateWorkerToken=true");
+        });
+        assert_ne!(token(0), revoked);
+    }
+}
