@@ -1,5 +1,7 @@
 //! What takes room, and how it is given back.
 
+use std::io::Read as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use berth_harness::{request_unix, until};
@@ -133,4 +135,41 @@ fn what_nobody_needs_goes() {
         docker.ok(&["builder", "prune", "-f"]);
         docker.ok(&["rm", "kept"]);
     });
+}
+
+#[test]
+fn an_image_that_is_removed_during_a_save_frees_its_space_afterwards() {
+    if crate::skipped("dockerd counts such layers in its own way") {
+        return;
+    }
+    let bench = Bench::new();
+    let size = || disk(&bench)["LayersSize"].as_i64().unwrap();
+    // More than the buffers between the engine and this test hold.
+    bench.docker.ok(&[
+        "run",
+        "--name",
+        "big",
+        "app",
+        "dd",
+        "if=/dev/urandom",
+        "of=/file",
+        "bs=1M",
+        "count=16",
+    ]);
+    let before = size();
+    bench.docker.ok(&["commit", "big", "big"]);
+    let mut save = bench
+        .docker
+        .command(&["save", "big"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    save.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    bench.docker.ok(&["rmi", "big"]);
+    assert!(size() > before);
+    assert!(save.wait_with_output().unwrap().status.success());
+    until("its layer to be removed", PATIENCE, || {
+        (size() == before).then_some(())
+    });
+    bench.finish();
 }

@@ -105,6 +105,7 @@ impl Engine {
             .spawn(move || event_loop.run(queue))
             .map_err(EngineError::Thread)?;
         prepared.actions.sweep_volumes();
+        prepared.actions.collect_unused_layers();
         prepared.actions.follow_deadlines();
         tokio::spawn(remove_all(handle.clone(), prepared.to_remove));
         tokio::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));

@@ -37,13 +37,30 @@ pub(super) struct Layer {
 }
 
 /// How many need each layer, apart from images.
+#[derive(Default)]
+pub(super) struct Pins {
+    counts: Mutex<BTreeMap<String, PinCount>>,
+    /// See [`ImageStore::on_unused_layers`].
+    notify: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Pins(Mutex<BTreeMap<String, usize>>);
+struct PinCount {
+    pins: usize,
+    /// Only the pins have kept the layer from being removed.
+    is_unused: bool,
+}
+
+impl std::fmt::Debug for Pins {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.counts.fmt(f)
+    }
+}
 
 impl Pins {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, PinCount>> {
         // Numbers that are changed one by one.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -57,23 +74,34 @@ pub struct Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         let mut all = self.pins.all();
+        let mut has_unused = false;
         for layer in &self.layers {
             if let Some(count) = all.get_mut(layer) {
-                *count -= 1;
-                if *count == 0 {
+                count.pins -= 1;
+                if count.pins == 0 {
+                    has_unused |= count.is_unused;
                     all.remove(layer);
                 }
             }
+        }
+        drop(all);
+        if let Some(notify) = self.pins.notify.get().filter(|_| has_unused) {
+            notify();
         }
     }
 }
 
 impl ImageStore {
+    /// Has `notify` called when [`Self::tidy`] is due, because an image was removed while it was being read. It must not block.
+    pub fn on_unused_layers(&self, notify: impl Fn() + Send + Sync + 'static) {
+        self.pins.notify.get_or_init(|| Box::new(notify));
+    }
+
     /// Keeps layers as long as the pin is there.
     pub(crate) fn pin(&self, layers: &[String]) -> Pin {
         let mut all = self.pins.all();
         for layer in layers {
-            *all.entry(layer.clone()).or_default() += 1;
+            all.entry(layer.clone()).or_default().pins += 1;
         }
         Pin {
             pins: Arc::clone(&self.pins),
@@ -130,6 +158,9 @@ impl ImageStore {
     pub(super) fn keep_downloads(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
+            if let Some(count) = self.pins.all().get_mut(&layer) {
+                count.is_unused = true;
+            }
             if self.stays(&layer) {
                 continue;
             }

@@ -54,6 +54,19 @@ impl Actions {
     ) -> Result<T, Failure> {
         self.with_images(move |images| aside(|| work(images))).await
     }
+
+    /// From now on, removes the layers of a removed image when its last save, push or build has ended.
+    pub(crate) fn collect_unused_layers(&self) {
+        let shared = Arc::downgrade(&self.shared);
+        self.shared.images.on_unused_layers(move || {
+            if let Some(shared) = shared.upgrade() {
+                shared
+                    .runtime
+                    .clone()
+                    .spawn_blocking(move || shared.images.tidy());
+            }
+        });
+    }
 }
 
 /// Runs work on a thread of its own, which yields to others: one of the pool could not be raised again everywhere.
