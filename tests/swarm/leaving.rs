@@ -96,6 +96,9 @@ fn a_live_host_is_removed_only_by_force() {
     for query in ["", "?force=False", "?force=0", "?force=", "?reinforce=1"] {
         assert_eq!(remove(query), 400, "{query}");
     }
+    hosts
+        .berth(1, &["hosts", "rm", "--force", "host0"])
+        .refused("it has the store's only vote");
     assert_eq!(remove("?force=True"), 200);
 }
 

@@ -160,6 +160,9 @@ pub struct Plan {
     /// In a [`Handover`]: the ids of all containers that move together.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub handover: Vec<String>,
+    /// That of an aborted move. It is not given again: a backup may hold an eviction for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub aborted_generation: Option<u64>,
 }
 
 /// Which host has the instance of a container. Each other instance has an eviction.

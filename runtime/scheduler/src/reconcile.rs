@@ -288,7 +288,13 @@ impl Agent<'_> {
         let is_later =
             other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
-        if is_later && is_in_use && container.is_settled() {
+        // A move that never took effect was aborted, if the old host has confirmed since the restore that its instance runs.
+        let is_aborted = instance.staged.is_some()
+            && state.restored.contains_key(self.host)
+            && !state.is_unconfirmed(container)
+            && container.holder().is_some_and(|holder| state.is_ready(holder))
+            && container.run_state() == RunState::Running;
+        if (is_later && is_in_use || is_aborted) && container.is_settled() {
             return Step::Remove;
         }
         let placement = Placement {
@@ -346,15 +352,14 @@ impl Agent<'_> {
         Step::Write(writes.done())
     }
 
-    /// A client has removed the container.
-    fn forget(&self, id: &str, container: &Container) -> Step {
-        Step::Write(
-            self.writes()
-                .if_unchanged(id, container)
-                .evict_staged(id, container)
-                .forget(id)
-                .done(),
-        )
+    /// The container is not here: a client has removed it, or it has left since a backup.
+    fn forget(&self, state: &State, local: &Local, id: &str, container: &Container) -> Step {
+        let mut writes = self.writes();
+        writes.if_unchanged(id, container).evict_staged(id, container);
+        if local.instances.contains_key(id) {
+            writes.evict_on_marked_hosts(state, id, false);
+        }
+        Step::Write(writes.forget(id).done())
     }
 
     /// The write that reports a failure, unless the store has it.
@@ -370,7 +375,7 @@ impl Agent<'_> {
         let request = container.request.as_ref()?;
         let instance = local.instances.get(id).filter(|_| container.is_taken());
         if instance.map_or(container.is_settled(), |instance| instance.observed.is_none()) {
-            return Some(self.forget(id, container));
+            return Some(self.forget(state, local, id, container));
         }
         let is_unstarted = instance.is_none_or(|instance| {
             instance.run_state() == Some(RunState::Created) || local.is_due(id, container)

@@ -235,12 +235,21 @@ impl Container {
         self.plan.as_deref().cloned().unwrap_or_default()
     }
 
+    /// The highest generation that it has been placed with.
+    pub(crate) fn last_generation(&self) -> u64 {
+        let aborted = self.plan.as_ref().and_then(|plan| plan.aborted_generation);
+        aborted
+            .max(self.placement.as_ref().map(|placement| placement.generation))
+            .unwrap_or(0)
+    }
+
     /// Its plan after a planned move that was aborted.
     pub(crate) fn aborted_plan(&self, reason: String) -> Plan {
         Plan {
             reasons: vec![reason],
             from: String::new(),
             handover: Vec::new(),
+            aborted_generation: Some(self.last_generation()),
             ..self.planned()
         }
     }

@@ -162,10 +162,27 @@ impl Writes {
 
     /// Removes a container from the cluster, and its instance from its host.
     pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
-        self.retire_as(id, container, false)
+        self.evict_instances(id, container, false).forget(id)
     }
 
-    fn retire_as(&mut self, id: &str, container: &Container, with_volumes: bool) -> &mut Self {
+    /// For a container that a client has removed. It may have moved since a backup, to any host that is still marked.
+    pub(crate) fn evict_on_marked_hosts(&mut self, state: &State, id: &str, with_volumes: bool) -> &mut Self {
+        let eviction = Eviction {
+            generation: u64::MAX,
+            with_volumes,
+            ..Eviction::default()
+        };
+        for host in state.restored.keys().take(MAX_EVICTIONS) {
+            let key = keys::eviction(host, id);
+            self.0
+                .writes
+                .retain(|write| !matches!(write, Write::Set(set) if set.key == key));
+            self.set(key, &eviction);
+        }
+        self
+    }
+
+    fn evict_instances(&mut self, id: &str, container: &Container, with_volumes: bool) -> &mut Self {
         self.if_unchanged(id, container);
         let eviction = Eviction {
             with_volumes,
@@ -182,7 +199,7 @@ impl Writes {
                 },
             );
         }
-        self.evict_staged_as(id, container, eviction).forget(id)
+        self.evict_staged_as(id, container, eviction)
     }
 
     pub(crate) fn done(&mut self) -> Transaction {
@@ -214,20 +231,10 @@ pub fn withdraw(id: &str) -> Transaction {
 #[must_use]
 pub fn retire(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
     let (container, mut writes) = (state.containers.get(id)?, Writes::default());
-    if !state.is_unconfirmed(container) {
-        return Some(writes.retire_as(id, container, with_volumes).done());
-    }
-    // It may have moved since the backup, to any host that is still marked.
-    let eviction = Eviction {
-        generation: u64::MAX,
-        with_volumes,
-        ..Eviction::default()
-    };
-    let marked = state.restored.keys().map(String::as_str).take(MAX_EVICTIONS);
-    for host in BTreeSet::from_iter(marked.chain(container.holder()).chain(container.host())) {
-        writes.set(keys::eviction(host, id), &eviction);
-    }
-    Some(writes.if_unchanged(id, container).forget(id).done())
+    writes
+        .evict_instances(id, container, with_volumes)
+        .evict_on_marked_hosts(state, id, with_volumes);
+    Some(writes.forget(id).done())
 }
 
 /// Ends the attempts to start a container that has moved; none unless it or one that it waits for has failed, so that no

@@ -38,6 +38,14 @@ impl Cluster {
         let state = retry(|| Confirmed::read(&joined.store.client))
             .await
             .map_err(failed)?;
+        let members = joined.store.client.standings().await.unwrap_or_default();
+        let voters = members.iter().filter(|known| !known.is_learner);
+        if voters.map(|known| &known.member.name).eq([&host.name]) && host.name != joined.identity.name() {
+            return Err(ClusterError::bad_request(format!(
+                "node {} is not down and can't be removed: it has the store's only vote, which berth leave there hands over",
+                host.name
+            )));
+        }
         if !state.is_lost(&host.id) && !force {
             return Err(ClusterError::bad_request(format!(
                 "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",

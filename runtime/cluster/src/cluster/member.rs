@@ -39,7 +39,7 @@ fn failed(error: MembersError) -> ClusterError {
             ClusterError::unavailable(format!("the members of the cluster's store: {message}"))
         }
         MembersError::Unanswered(failures) => ClusterError::unavailable(format!(
-            "the cluster's store does not answer: {}",
+            "the cluster's store has not confirmed the change of its members; the leader's log may say why: {}",
             failures.into_error().chain()
         )),
     }

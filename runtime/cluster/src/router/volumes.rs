@@ -78,7 +78,7 @@ impl Router {
         })
     }
 
-    /// Lost hosts that have a volume and could not report it. One that is cut off from the store may still respond.
+    /// Hosts that have a volume and have not reported it. One that is cut off from the store may still respond.
     async fn unreported_holders(self: &Arc<Self>, view: &View, name: &str) -> Result<Holders, ClusterError> {
         let mut silent = self
             .silent_hosts
@@ -86,8 +86,16 @@ impl Router {
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
         silent.retain(|host, since| view.is_lost(host) && since.elapsed() < SILENCE_LIFETIME);
-        let is_asked =
-            |host: &str| host != self.identity.id && view.is_lost(host) && !silent.contains_key(host);
+        let is_unknown = |host: &str| {
+            let is_cut = view
+                .status
+                .get(host)
+                .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
+            (is_cut || view.restored.contains_key(host)) && view.hosts.contains_key(host)
+        };
+        let is_asked = |host: &str| {
+            host != self.identity.id && (view.is_lost(host) || is_unknown(host)) && !silent.contains_key(host)
+        };
         let mut holders = Holders::new();
         for (host, response) in self.ask_some(&path(name), is_asked, CONNECT_TIMEOUT).await {
             match response {
@@ -98,14 +106,7 @@ impl Router {
                 Err(_) => drop(silent.insert(host.id.clone(), Instant::now())),
             }
         }
-        let is_unknown = |host: &&String| {
-            let is_cut = view
-                .status
-                .get(*host)
-                .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
-            (is_cut || view.restored.contains_key(*host)) && view.hosts.contains_key(*host)
-        };
-        let unknown = silent.keys().find(is_unknown).cloned();
+        let unknown = silent.keys().find(|host| is_unknown(host)).cloned();
         *self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner) = silent;
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(

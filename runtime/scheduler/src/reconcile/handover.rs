@@ -51,7 +51,7 @@ impl Agent<'_> {
         // There is none if the store has gone back to a backup from the middle of the move.
         let instance = local.instances.get(id);
         if instance.is_some_and(|instance| instance.observed.is_none()) {
-            return Some(self.forget(id, container));
+            return Some(self.forget(state, local, id, container));
         }
         // The move was planned from a report, which is old if this host was away or cut off.
         let has_ended = |(id, other): (&str, &Container)| {

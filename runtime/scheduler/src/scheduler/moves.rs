@@ -439,8 +439,9 @@ impl<'a> Round<'a, '_> {
             .filter(|instance| instance.host == host);
         let placement = back.cloned().unwrap_or_else(|| Placement {
             host: host.to_owned(),
-            generation: member.placement.generation + 1,
+            generation: container.last_generation() + 1,
         });
+        plan.aborted_generation = back.map(|_| container.last_generation());
         plan.from.clone_from(from);
         plan.is_final = evicts || before.is_final && !container.is_taken();
         if let Some(failure) = container.failed() {

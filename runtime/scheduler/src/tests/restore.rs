@@ -126,3 +126,56 @@ fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
     start(&mut cluster, &["a"]);
     assert!(cluster.running("web").is_empty() && cluster.state.evictions.is_empty());
 }
+
+/// Moves `web` until it runs on b, which is then lost before it has taken the container over.
+fn abort_a_move(cluster: &mut Cluster) {
+    move_web(cluster, "b");
+    assert!((0..10).any(|_| cluster.step() && cluster.running("web") == ["b"]));
+    cluster.lose(&["b"]);
+    assert_eq!(cluster.row("web").host, "a");
+}
+
+#[test]
+fn an_eviction_in_the_backup_spares_the_instance_of_a_later_move() {
+    let mut cluster = web_on_a();
+    abort_a_move(&mut cluster);
+    let backup = cluster.backup();
+    start(&mut cluster, &["b"]);
+    move_web(&mut cluster, "b");
+    cluster.wait(0);
+    cluster.restore(backup);
+    start(&mut cluster, &HOSTS);
+    assert_eq!(cluster.running("web"), ["b"]);
+}
+
+#[test]
+fn the_instance_of_an_aborted_move_does_not_replace_the_original() {
+    let mut cluster = web_on_a();
+    let backup = cluster.backup();
+    abort_a_move(&mut cluster);
+    cluster.restore(backup);
+    start(&mut cluster, &["a", "c"]);
+    start(&mut cluster, &["b"]);
+    assert_eq!(cluster.running("web"), ["a"]);
+}
+
+#[test]
+fn removing_a_replaced_instance_removes_its_successor_too() {
+    let mut cluster = web_on_a();
+    let backup = cluster.backup();
+    cluster.lose(&["a"]);
+    assert_eq!(cluster.row("web").host, "b");
+    cluster.restore(backup);
+    start(&mut cluster, &["a", "c"]);
+    cluster
+        .locals
+        .get_mut("a")
+        .unwrap()
+        .instances
+        .get_mut("web")
+        .unwrap()
+        .observed = None;
+    cluster.wait(0);
+    start(&mut cluster, &["b"]);
+    assert!(cluster.running("web").is_empty());
+}
