@@ -16,11 +16,14 @@ case $line in
 *) set -- "$@" -C codegen-units=1 ;;
 esac
 
+# A panic aborts the binary, as in a release. Without code for unwinding, LLVM needs half the time.
+case $line in *" --crate-name berth "*" --crate-type bin "*) set -- "$@" -C panic=abort ;; esac
+
 # A crate's unit tests contain all of its code, so clippy lints the crate while it compiles them.
 case $line in
 *" --test "*)
-    # Optimizing a simulator's crates a second time, for their unit tests, takes longer than those tests.
-    case $line in *"/src/lib.rs "*) set -- "$@" -C opt-level=0 ;; esac
+    # Optimizing the tests of a simulator's crates takes longer than running them.
+    set -- "$@" -C opt-level=0
     exec clippy-driver "$rustc" "$@"
     ;;
 *" --cfg test "* | *" --crate-name build_script_"*) exec clippy-driver "$rustc" "$@" ;;

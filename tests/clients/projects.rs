@@ -179,9 +179,11 @@ fn a_web_application_counts_in_redis_with_each_client() {
 #[test]
 fn three_tiers_with_two_networks_come_up_in_their_order_with_each_client() {
     let house = House::new();
-    // One of them, another one in another run.
-    let own = std::process::id() as usize % CLIENTS.len();
-    let clients = if full() { &CLIENTS[..] } else { &CLIENTS[own..=own] };
+    let clients = if full() {
+        &CLIENTS[..]
+    } else {
+        &[Client::Compose][..]
+    };
     for &client in clients {
         let compose = |arguments: &[&str]| house.compose(client, "tiers", arguments);
         let visit = || {

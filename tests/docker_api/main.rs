@@ -91,7 +91,7 @@ mod websocket;
 
 use std::path::Path;
 
-use berth_harness::{Berth, DockerCli, Scratch, busybox_rootfs, clients, full, need_root};
+use berth_harness::{Berth, DockerCli, Scratch, clients, full, import_app, need_root};
 
 use reference::{Daemon, skipped};
 
@@ -119,9 +119,7 @@ impl Bench {
     /// The same with an engine that has been started already.
     fn of(scratch: Scratch, engine: Daemon, pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
         let docker = pick(clients(&engine.socket(), &scratch.join("docker-config")));
-        let rootfs = busybox_rootfs(scratch.path());
-        let imported = docker.ok(&["import", &rootfs.to_string_lossy(), "app"]);
-        assert!(imported.starts_with("sha256:"), "{imported}");
+        import_app(scratch.path(), &engine.socket());
         Self {
             engine,
             docker,

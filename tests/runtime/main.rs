@@ -78,7 +78,8 @@ impl Bench {
         let mut found = clients(&engine.socket(), &scratch.join("docker-config"));
         let docker = found.swap_remove(0);
         let rootfs = busybox_rootfs(scratch.path());
-        docker.ok(&["import", &rootfs.to_string_lossy(), "app"]);
+        let imported = docker.ok(&["import", &rootfs.to_string_lossy(), "app"]);
+        assert!(imported.starts_with("sha256:"), "{imported}");
         Self {
             engine,
             docker,

@@ -30,7 +30,7 @@ mod view;
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, DockerCli, Finished, Hosts, request, until};
+use berth_harness::{Berth, DockerCli, Finished, Hosts, request, request_unix, until};
 use serde_json::Value;
 
 /// Longest wait for something that takes a moment.
@@ -79,6 +79,12 @@ fn listed(hosts: &Hosts, at: u8) -> Vec<Value> {
     serde_json::from_str(listed.ok()).unwrap()
 }
 
+/// A list from the own socket of a host. Waits poll these, and starting a client each time would cost ten times as much.
+fn list(hosts: &Hosts, at: u8, target: &str) -> Vec<Value> {
+    let response = request_unix(&hosts.path(at, "berth.sock"), "GET", target, &[], b"").unwrap();
+    serde_json::from_value(response.json()).unwrap()
+}
+
 /// Waits until so many members have a vote.
 fn expect_voters(hosts: &Hosts, count: usize) {
     until(&format!("{count} voters"), PATIENCE, || {
@@ -117,7 +123,7 @@ fn shell(hosts: &Hosts, at: u8, line: &str) {
 fn expect_lost(hosts: &Hosts, at: u8, lost: u8) {
     until(&format!("host{lost} to be lost"), PATIENCE, || {
         let is_lost = |row: &Value| row["host"]["name"] == format!("host{lost}") && row["silent"].is_u64();
-        listed(hosts, at).iter().any(is_lost).then_some(())
+        list(hosts, at, "/berth/hosts").iter().any(is_lost).then_some(())
     });
 }
 
@@ -171,8 +177,8 @@ fn host_of(docker: &DockerCli, name: &str) -> u8 {
 
 /// The names of the containers that run on a host, sorted.
 fn running_on(hosts: &Hosts, at: u8) -> Vec<String> {
-    let names = hosts.docker(at)[0].ok(&["ps", "--format", "{{.Names}}"]);
-    let mut names: Vec<String> = names.lines().map(str::to_owned).collect();
+    let name = |row: &Value| row["Names"][0].as_str().unwrap()[1..].to_owned();
+    let mut names: Vec<String> = list(hosts, at, "/containers/json").iter().map(name).collect();
     names.sort();
     names
 }

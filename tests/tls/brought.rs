@@ -42,9 +42,15 @@ impl Desk {
 
     /// A certificate that an authority signs, with some lines of extensions; without any it is of version 1.
     fn signed(&self, name: &str, key: &str, by: &str, extensions: &str) {
-        self.openssl(&format!(
-            "req -nodes -subj /CN={name} -newkey {key} -keyout {name}.key -out {name}.csr"
-        ));
+        // Generating an RSA key is slow, so the certificates of one kind and one issuer share theirs.
+        let shared = format!("{by}-{}.shared", key.replace(' ', "_"));
+        let source = if self.path(&shared).exists() {
+            format!("-new -key {shared}")
+        } else {
+            format!("-newkey {key} -keyout {shared}")
+        };
+        self.openssl(&format!("req -nodes -subj /CN={name} {source} -out {name}.csr"));
+        fs::copy(self.path(&shared), self.path(&format!("{name}.key"))).unwrap();
         let mut sign = format!(
             "x509 -req -days 9 -in {name}.csr -CA {by}.crt -CAkey {by}.key -CAcreateserial -out {name}.crt"
         );

@@ -9,15 +9,27 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 macro_rules! document {
     ($($(#[$meta:meta])* pub struct $name:ident { $($(#[$field_meta:meta])* pub $field:ident: $ty:ty,)* })*) => {$(
         $(#[$meta])*
-        #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-        #[serde(rename_all = "PascalCase", default)]
+        #[derive(Debug, Clone, Default, PartialEq, serde::Serialize)]
+        #[serde(rename_all = "PascalCase")]
         #[allow(missing_docs, reason = "the fields are those of Docker's document of that name")]
         pub struct $name {
             $(
                 $(#[$field_meta])*
-                #[serde(deserialize_with = "crate::docker::nullable")]
                 pub $field: $ty,
             )*
+        }
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                // Options cost a fraction of the code of `deserialize_with`, which declares two types for each field.
+                #[derive(Default, serde::Deserialize)]
+                #[serde(rename_all = "PascalCase", default)]
+                struct $name {
+                    $($(#[$field_meta])* $field: Option<$ty>,)*
+                }
+                let read = $name::deserialize(deserializer)?;
+                Ok(Self { $($field: read.$field.unwrap_or_default(),)* })
+            }
         }
     )*};
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_engine::{Engine, EngineConfig, ShutdownMode};
 use berth_wire::failure::chain;
+use futures_util::future::BoxFuture;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -35,7 +36,12 @@ impl Daemon {
     ///
     /// # Errors
     /// Whatever is missing, in use or unreadable, by name; nothing is left running then.
-    pub async fn start(config: ApiConfig, engine: EngineConfig) -> Result<Self, DaemonError> {
+    pub fn start(config: ApiConfig, engine: EngineConfig) -> BoxFuture<'static, Result<Self, DaemonError>> {
+        // An `async fn` is compiled in each crate that awaits it, and this one reaches the whole API.
+        Box::pin(Self::open(config, engine))
+    }
+
+    async fn open(config: ApiConfig, engine: EngineConfig) -> Result<Self, DaemonError> {
         engine.check()?;
         // Certificates that cannot be used are told before anything is bound.
         let tcp = socket::bind_tcp(config.tcp.as_ref()).await?;

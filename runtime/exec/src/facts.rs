@@ -156,6 +156,15 @@ fn has(layout: &CgroupLayout, controller: &str, file: &str) -> bool {
 
 /// Where the control groups are.
 pub(crate) fn cgroup_layout() -> Result<CgroupLayout, ExecError> {
+    // It is read once: the list of mounts grows with each container.
+    static LAYOUT: std::sync::OnceLock<CgroupLayout> = std::sync::OnceLock::new();
+    match LAYOUT.get() {
+        Some(layout) => Ok(layout.clone()),
+        None => read_cgroup_layout().inspect(|layout| drop(LAYOUT.set(layout.clone()))),
+    }
+}
+
+fn read_cgroup_layout() -> Result<CgroupLayout, ExecError> {
     let path = Path::new("/proc/self/mountinfo");
     let text = fs::read_to_string(path).map_err(ExecError::path("reading", path))?;
     let found = trees(&text);

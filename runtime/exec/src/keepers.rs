@@ -1,7 +1,6 @@
 //! The keepers of this host. As long as an engine works, or one of its containers runs, its keeper is there: so these tell which
 //! engines there are, and a keeper is found also when somebody has deleted its socket.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
@@ -58,7 +57,7 @@ impl LivingKeeper {
         if !is_peer {
             return None;
         }
-        let listener = sockets(&place).into_iter().find_map(|number| {
+        let listener = sockets(&place).find_map(|number| {
             let socket = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?;
             (rustix::net::sockopt::socket_acceptconn(&socket) == Ok(true)).then_some(socket)
         })?;
@@ -143,15 +142,13 @@ fn is_admin(process: &Path) -> bool {
 }
 
 /// The sockets that a process has open, the oldest first.
-fn sockets(process: &Path) -> BTreeSet<RawFd> {
+fn sockets(process: &Path) -> impl Iterator<Item = RawFd> {
     let entries = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
     let sockets = entries.filter(|entry| {
         let target = fs::read_link(entry.path());
         target.is_ok_and(|target| target.to_string_lossy().starts_with("socket:"))
     });
-    sockets
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .collect()
+    sockets.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// The directory of a keeper's socket, by what the kernel calls that.

@@ -362,7 +362,7 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        if !self.leftovers().0.is_empty() {
+        if self.process.ended().is_none() || !self.leftovers().0.is_empty() {
             self.teardown();
         }
     }

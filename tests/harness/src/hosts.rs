@@ -7,9 +7,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 
-use crate::{
-    Berth, DockerCli, Finished, Lan, Leftovers, Process, Scratch, busybox_rootfs, clients, run, until,
-};
+use crate::{Berth, DockerCli, Finished, Lan, Leftovers, Process, Scratch, clients, import_app, run, until};
 
 /// Longest start.
 const START: Duration = Duration::from_secs(30);
@@ -123,9 +121,7 @@ impl Hosts {
                 .unwrap();
             }
             hosts.begin_with(at, &format!("host{at}"), flags[usize::from(at)]);
-            let rootfs = busybox_rootfs(hosts.path(at, "").as_path());
-            let rootfs = rootfs.to_string_lossy();
-            hosts.berth(at, &["import", &rootfs, "app"]).ok();
+            import_app(&hosts.path(at, ""), &hosts.path(at, "berth.sock"));
         }
         hosts
     }
@@ -268,7 +264,7 @@ impl Drop for Hosts {
             left.push((u8::try_from(at).unwrap(), host.scratch.name()));
         }
         // An engine on the same data takes everything down, also after a kill.
-        for (at, own) in left {
+        for (at, own) in left.iter().cloned() {
             let scratch = &self.host(at).scratch;
             let _ = mount(
                 None::<&str>,
@@ -300,10 +296,10 @@ impl Drop for Hosts {
             self.lan.on(at, || run(&mut command, PATIENCE));
             // Only some hosts have a disk of their own.
             let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
-            let leftovers = Leftovers::of(&[&own]);
-            if !std::thread::panicking() {
-                leftovers.expect_none();
-            }
+        }
+        if !std::thread::panicking() {
+            let names: Vec<&str> = left.iter().map(|(_, name)| name.as_str()).collect();
+            Leftovers::of(&names).expect_none();
         }
     }
 }

@@ -216,12 +216,10 @@ impl Lan {
     /// Nothing is cut any more.
     pub fn heal(&self) {
         for from in 0..self.hosts {
-            for to in (0..self.hosts).filter(|to| *to != from) {
-                let (namespace, address) = (self.host(from), self.address(to));
-                let arguments = format!("-n {namespace} neigh del {address} dev eth0");
-                // Two hosts that never spoke do not know each other.
-                run(Command::new("ip").args(arguments.split_whitespace()), PATIENCE);
-            }
+            ok(
+                "ip",
+                &format!("-n {} neigh flush dev eth0 nud all", self.host(from)),
+            );
         }
     }
 }
@@ -230,7 +228,10 @@ impl Drop for Lan {
     fn drop(&mut self) {
         let hosts = (0..self.hosts).map(|host| self.host(host));
         for namespace in hosts.chain([self.bridge()]) {
-            run(Command::new("ip").args(["netns", "del", &namespace]), PATIENCE);
+            // What `ip netns del` does.
+            let path = format!("/run/netns/{namespace}");
+            let _ = nix::mount::umount2(path.as_str(), nix::mount::MntFlags::MNT_DETACH);
+            let _ = std::fs::remove_file(path);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What an engine could leave on the host: interfaces, mounts, cgroups, nft tables, processes.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// A listing of everything on the host that carries a name.
@@ -63,7 +64,8 @@ fn cgroups(folder: &Path, depth: u32, note: &mut impl FnMut(&str, &str)) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             note("cgroup", &entry.path().to_string_lossy());
-            if depth > 0 {
+            // A directory has two links, and one more for each subdirectory. Most cgroups have none, and dozens of files.
+            if depth > 0 && entry.metadata().is_ok_and(|found| found.nlink() != 2) {
                 cgroups(&entry.path(), depth - 1, note);
             }
         }

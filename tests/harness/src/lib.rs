@@ -38,7 +38,7 @@ pub use leftovers::Leftovers;
 pub use peers::{peer, peer_client, peer_version, take_peers_from};
 pub use process::{Finished, Process, run};
 pub use registry::{Gate, Registry, Rules};
-pub use rootfs::{busybox_rootfs, tools_rootfs};
+pub use rootfs::{busybox_rootfs, import_app, tools_rootfs};
 pub use saved::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
 pub use typed::Typed;

@@ -67,6 +67,21 @@ pub fn busybox_rootfs(folder: &Path) -> PathBuf {
     path
 }
 
+/// Writes `rootfs.tar` into `folder`, and has the engine at `socket` import it as `app`.
+///
+/// # Panics
+/// When that fails.
+pub fn import_app(folder: &Path, socket: &Path) {
+    let archive = std::fs::read(busybox_rootfs(folder)).unwrap();
+    let response =
+        crate::request_unix(socket, "POST", "/images/create?fromSrc=-&repo=app", &[], &archive).unwrap();
+    assert!(
+        response.text().contains(r#""status":"sha256:"#),
+        "{}",
+        response.text()
+    );
+}
+
 /// Writes `tools.tar` into `folder`: every applet of busybox, and the script `tools` under each of `names` in
 /// `/usr/local/bin`.
 ///

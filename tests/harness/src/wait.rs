@@ -12,7 +12,7 @@ const REST: u32 = 2;
 
 /// A long wait checks less often: the pause is up to this fraction of the time so far, and up to [`MAX_REST`] times the check.
 const BACKOFF: u32 = 4;
-const MAX_REST: u32 = 15;
+const MAX_REST: u32 = 50;
 const MAX_BACKOFF: Duration = Duration::from_millis(700);
 
 /// Looks until `condition` gives a value, at most `limit`.

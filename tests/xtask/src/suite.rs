@@ -11,6 +11,7 @@ mod schedule;
 
 use std::fs;
 use std::os::fd::AsRawFd as _;
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
@@ -57,7 +58,9 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     drop(fs::remove_dir_all(&logs));
     fs::create_dir_all(&logs).with_context(|| format!("cannot make {}", logs.display()))?;
 
-    let sealed = sandbox::sealed_copy(&target.join(PROFILE).join("berth"))?;
+    let binary = target.join(PROFILE).join("berth");
+    rewrite(&binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
+    let sealed = sandbox::sealed_copy(&binary)?;
     let shared = runner::Shared {
         sealed_copy: format!("/proc/{}/fd/{}", std::process::id(), sealed.as_raw_fd()),
         cache: logs.join("cache"),
@@ -81,12 +84,21 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     report.finish(&leftovers, started.elapsed())
 }
 
+/// The linker writes through a mapping, which leaves single pages in the cache. Written in one piece, the binary starts in three
+/// quarters of the time.
+fn rewrite(binary: &Path) -> std::io::Result<()> {
+    let copy = binary.with_extension("new");
+    fs::write(&copy, fs::read(binary)?)?;
+    fs::set_permissions(&copy, fs::metadata(binary)?.permissions())?;
+    fs::rename(copy, binary)
+}
+
 /// The selected tests, after the setup steps of their programs.
 fn select(all: Vec<Test>, selection: &Selection) -> anyhow::Result<(Vec<Test>, Vec<Test>)> {
     let (mut setup, mut tests): (Vec<Test>, Vec<Test>) = all.into_iter().partition(Test::is_setup);
     match selection {
         Selection::All => schedule::check_rules(&tests)?,
-        Selection::Quick => tests.retain(schedule::is_quick),
+        Selection::Quick => tests.retain(|test| schedule::is_in("quick", test)),
         Selection::Named(names) => {
             let matches = |test: &Test, name: &String| test.full_name().contains(name);
             if let Some(name) = names

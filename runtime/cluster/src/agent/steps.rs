@@ -13,6 +13,7 @@ use super::references::{self, Replacements};
 use super::{AgentState, images};
 use crate::error::ClusterError;
 use crate::transport::engine_api::CreateOptions;
+use crate::transport::http::from_value;
 
 fn request_of(container: &Container) -> Result<&Arc<Request>, ClusterError> {
     let request = container.request.as_ref().map(|request| &request.value);
@@ -44,7 +45,7 @@ pub(super) async fn create(
         .unwrap_or_default();
     let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
     if let Some(observed) = container.observed() {
-        let changes: Changes = serde_json::from_value(observed.changes.clone())
+        let changes: Changes = from_value(&observed.changes)
             .map_err(|error| ClusterError::internal("reading what was changed of the container", &error))?;
         changes.apply(
             &mut body,

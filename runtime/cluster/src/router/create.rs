@@ -21,6 +21,7 @@ use crate::error::ClusterError;
 use crate::identity::random_id;
 use crate::state::commit::{CommitOutcome, is_conflict};
 use crate::state::view::View;
+use crate::transport::http::from_value;
 
 /// The longest request: the store takes 1.5 MB, of which quoting it needs a part.
 const MAX_REQUEST_BYTES: usize = 700 << 10;
@@ -42,7 +43,7 @@ impl Router {
         let Ok(body @ Value::Object(_)) = serde_json::from_slice::<Value>(body) else {
             return local_error();
         };
-        let Ok(read) = serde_json::from_value::<CreateRequest>(body.clone()) else {
+        let Ok(read) = from_value::<CreateRequest>(&body) else {
             return local_error();
         };
         if read.config.image.is_empty() {

@@ -14,8 +14,7 @@ use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::images::familiar;
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
-use crate::transport::http::encode;
-use crate::transport::http::{BufferedResponse, image_path};
+use crate::transport::http::{BufferedResponse, encode, from_value, image_path};
 
 /// When an image got the name by which it was inspected.
 fn tagged(image: &ImageInspect) -> Option<OffsetDateTime> {
@@ -241,7 +240,7 @@ impl Router {
         name: &str,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
         let target = image_path(&self.exact_image(name).await?, "json");
-        let read = |(host, image)| Some((host, serde_json::from_value::<ImageInspect>(image).ok()?));
+        let read = |(host, image)| Some((host, from_value::<ImageInspect>(&image).ok()?));
         let holders = self.holders(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();
         if let Some((_, own)) = images.first().filter(|(host, _)| *host == self.identity.id) {

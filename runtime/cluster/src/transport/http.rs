@@ -195,6 +195,11 @@ pub(crate) async fn post_json<T: DeserializeOwned>(
     response.document().map_err(failed)
 }
 
+/// Like [`serde_json::from_value`], which would compile the parser of a large document a second time.
+pub(crate) fn from_value<T: serde::de::DeserializeOwned>(value: &serde_json::Value) -> serde_json::Result<T> {
+    serde_json::from_slice(&serde_json::to_vec(value)?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::image_path;

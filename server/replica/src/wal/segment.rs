@@ -48,7 +48,11 @@ pub fn number(path: &Path) -> Option<u64> {
 
 /// Whether nothing was ever written to it.
 pub fn is_blank(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+    // Comparing slices takes many bytes at a time.
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes
+        .chunks(ZEROS.len())
+        .all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
 
 /// The seed of a segment, its header being right.

@@ -50,6 +50,8 @@ impl Program {
             .arg(&self.path)
             .current_dir(&self.directory)
             .env("CARGO_MANIFEST_DIR", &self.directory)
+            // `cargo run` sets it, and each program of a test would search there for each of its libraries.
+            .env_remove("LD_LIBRARY_PATH")
             .stdin(Stdio::null());
         command
     }

@@ -25,10 +25,16 @@ const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
 /// How long processes may take to end after the last test.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each store that starts fills two log segments with zeros, 16 MiB each by default.
-const SEGMENT_BYTES: u64 = 1 << 20;
+/// Hidden settings that save processor time. By default a new store fills 32 MiB with zeros, a new engine 4, and each password
+/// takes 60 ms.
+const HIDDEN_SETTINGS: [(&str, &str); 3] = [
+    ("BERTH_TEST_SEGMENT_BYTES", "1048576"),
+    ("BERTH_TEST_JOURNAL_BYTES", "262144"),
+    ("BERTH_TEST_BCRYPT_COST", "4"),
+];
 /// Each engine that lists its images copies and hashes the binary for the built-in image, or else this.
 const SMALL_PROGRAM: &str = "/bin/busybox";
+const HEAVY_NICENESS: i32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the tests of one run share.
@@ -118,18 +124,30 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
     let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = test.command();
     command.env("BERTH_TEST_CACHE", &shared.cache);
-    if !schedule::runs_builtin_image(test) && !crate::is_full_run() {
+    if !schedule::is_in("built-in image", test) && !crate::is_full_run() {
         command.env("BERTH_TEST_BUILTIN_PROGRAM", SMALL_PROGRAM);
     }
-    if !schedule::keeps_defaults(test) {
+    if !schedule::is_in("own copy", test) {
         command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
-        if !crate::is_full_run() {
-            command.env("BERTH_TEST_SEGMENT_BYTES", SEGMENT_BYTES.to_string());
-            command.env("TMPDIR", sandbox::MEMORY_DIRECTORY);
-        }
+    }
+    if !schedule::is_in("defaults", test) && !crate::is_full_run() {
+        command
+            .envs(HIDDEN_SETTINGS)
+            .env("TMPDIR", sandbox::MEMORY_DIRECTORY);
+        // Go's programs spend a fifth of a short run on the collector and on idle threads.
+        command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
     }
     command.stdout(output.try_clone()?).stderr(output);
-    let child = sandbox::spawn(&mut command).with_context(|| format!("cannot start {name}"))?;
+    let child = if schedule::is_in("pure", test) {
+        command.env_remove("TMPDIR").spawn().map_err(Into::into)
+    } else {
+        sandbox::spawn(&mut command)
+    };
+    let child = child.with_context(|| format!("cannot start {name}"))?;
+    if group == Group::Heavy {
+        // It takes the processor time that waiting tests leave.
+        rustix::process::setpriority_process(Some(rustix::process::Pid::from_child(&child)), HEAVY_NICENESS)?;
+    }
     let running = Running {
         name,
         group,

@@ -1,5 +1,7 @@
 //! Which test starts when. `tests/schedule.txt` gives the order and the groups.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,9 +11,9 @@ use super::catalog::Test;
 const RULES: &str = include_str!("../../../schedule.txt");
 
 /// Tests start while fewer threads than this want each processor: enough to keep it busy, and few enough to meet timeouts.
-const TARGET_LOAD: f32 = 3.5;
+const TARGET_LOAD: f32 = 4.0;
 /// Tests for each processor, however idle the machine is.
-const MAX_TESTS: usize = 8;
+const MAX_TESTS: usize = 12;
 /// A younger test does not show in the load yet, and counts as one busy thread.
 const WARM_UP: Duration = Duration::from_millis(500);
 
@@ -20,61 +22,43 @@ const WARM_UP: Duration = Duration::from_millis(500);
 pub(super) enum Group {
     /// It mostly waits for other processes.
     Waiting,
-    /// It keeps a processor busy. One runs for each processor.
+    /// It keeps a processor busy. One runs for each processor, at a low priority.
     Heavy,
     /// Its members lose their leader when they get no processor in time, so it never runs beside a heavy test.
     Election,
 }
 
-/// The prefixes of full names below `[section]`, each with its line number.
-fn section(name: &str) -> impl Iterator<Item = (usize, &'static str)> {
-    let lines = RULES
-        .lines()
-        .enumerate()
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let from_title = lines.skip_while(move |(_, line)| {
-        line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) != Some(name)
-    });
-    from_title.skip(1).take_while(|(_, line)| !line.starts_with('['))
-}
+/// The prefixes of full names below each `[section]`, with their line numbers.
+static SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(|| {
+    let (mut sections, mut current) = (BTreeMap::<_, Vec<_>>::new(), "");
+    for (number, line) in RULES.lines().enumerate() {
+        if let Some(title) = line.strip_prefix('[') {
+            current = title.trim_end_matches(']');
+        } else if !line.is_empty() && !line.starts_with('#') {
+            sections.entry(current).or_default().push((number, line));
+        }
+    }
+    sections
+});
 
 /// The line number of the first prefix in a section that a test has.
 fn position(name: &str, test: &Test) -> Option<usize> {
     let full_name = test.full_name();
-    section(name)
+    SECTIONS[name]
+        .iter()
         .find(|(_, prefix)| full_name.starts_with(prefix))
-        .map(|(line, _)| line)
+        .map(|(line, _)| *line)
 }
 
-/// Whether `cargo xtask check` runs a test.
-pub(super) fn is_quick(test: &Test) -> bool {
-    position("quick", test).is_some()
-}
-
-/// Whether a test runs on the machine's disk, and without hidden settings.
-pub(super) fn keeps_defaults(test: &Test) -> bool {
-    position("defaults", test).is_some()
-}
-
-/// Whether a test needs the real program in the built-in image.
-pub(super) fn runs_builtin_image(test: &Test) -> bool {
-    position("built-in image", test).is_some()
+/// Whether a test is listed below `[section]`.
+pub(super) fn is_in(section: &str, test: &Test) -> bool {
+    position(section, test).is_some()
 }
 
 /// A rule that matches nothing is about a test that was renamed.
 pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();
-    for (line, prefix) in [
-        "election",
-        "waiting",
-        "heavy",
-        "defaults",
-        "built-in image",
-        "quick",
-    ]
-    .into_iter()
-    .flat_map(section)
-    {
+    for (line, prefix) in SECTIONS.values().flatten() {
         let is_used = names.iter().any(|name| name.starts_with(prefix));
         ensure!(
             is_used,
@@ -120,14 +104,17 @@ impl Queue {
 
     /// The test to start now, given the groups and ages of those that run, and the machine's load.
     pub(super) fn next(&mut self, running: &[(Group, Duration)], load: f32) -> Option<(Test, Group)> {
-        let young = running.iter().filter(|(_, age)| *age < WARM_UP).count();
-        let has_capacity = (load + young as f32) < TARGET_LOAD * self.processors as f32;
-        // Other programs may keep the load high.
-        if running.len() > self.processors && !has_capacity || running.len() >= MAX_TESTS * self.processors {
-            return None;
-        }
         let count = |wanted: Group| running.iter().filter(|(group, _)| *group == wanted).count();
         let (heavy, election) = (count(Group::Heavy), count(Group::Election));
+        let young = running.iter().filter(|(_, age)| *age < WARM_UP).count();
+        // Heavy tests yield to the others.
+        let has_capacity = (load + young as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
+        // Other programs may keep the load high.
+        if running.len() - heavy > self.processors && !has_capacity
+            || running.len() >= MAX_TESTS * self.processors
+        {
+            return None;
+        }
         let next = self.tests.iter().rposition(|(_, group)| match group {
             Group::Waiting => true,
             Group::Heavy => election == 0 && heavy < self.processors,
@@ -182,7 +169,7 @@ mod tests {
         let starts = |running: usize, load: f32| {
             next(&mut queue(&["cli"]), &vec![Group::Waiting; running], load).is_some()
         };
-        assert!(starts(15, 1.0) && !starts(16, 1.0));
+        assert!(starts(23, 1.0) && !starts(24, 1.0));
         assert!(starts(2, 50.0) && !starts(3, 50.0));
     }
 }

@@ -304,8 +304,8 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
             if length == 0 {
                 overwrite_in_place(&file);
             }
-            if length < CAPACITY {
-                fill(&file, length, CAPACITY)?;
+            if length < first_capacity() {
+                fill(&file, length, first_capacity())?;
             }
             Ok((file, length))
         });
@@ -320,7 +320,7 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
             synced.map_err(failed("flushing", path))?;
         }
     }
-    Ok(([first, second], shorter.max(CAPACITY)))
+    Ok(([first, second], shorter.max(first_capacity())))
 }
 
 /// File systems that copy on write need new room for each write otherwise, which a full disk does not have; the others know no
@@ -372,6 +372,13 @@ fn read(file: &File) -> io::Result<Found> {
         }
     }
     Ok(found)
+}
+
+/// [`CAPACITY`], or less by a hidden setting for tests, which start a thousand engines.
+fn first_capacity() -> u64 {
+    let hidden = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
+    let hidden = hidden.and_then(|bytes| bytes.parse::<u64>().ok());
+    hidden.map_or(CAPACITY, |bytes| bytes.clamp(PIECE, CAPACITY))
 }
 
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {

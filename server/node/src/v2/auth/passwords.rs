@@ -24,8 +24,14 @@ const MAX_REMEMBERED: usize = 1_024;
 /// Requests that wait for a hash; another one is refused with 503. With one thread the last waits for about half a minute.
 const MAX_WAITING: usize = 512;
 
-/// What nobody's password is compared with.
-const NOBODY: &str = "$2b$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
+/// The salt and hash that the password of an unknown user is compared with.
+const NOBODY: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
+
+/// [`COST`], or less by a hidden setting for tests.
+fn cost() -> u32 {
+    let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
+    hidden.and_then(|cost| cost.parse().ok()).unwrap_or(COST)
+}
 
 /// Checks and hashes passwords.
 pub(crate) struct Passwords {
@@ -74,7 +80,7 @@ impl Passwords {
     /// The hash of a new password, which must not be longer than [`MAX_PASSWORD_BYTES`].
     pub(crate) async fn hash(&self, password: String) -> Result<String, Failure> {
         let turn = self.turn().await?;
-        let hash = blocking(turn, move || bcrypt::hash(cut(password.as_bytes()), COST)).await?;
+        let hash = blocking(turn, move || bcrypt::hash(cut(password.as_bytes()), cost())).await?;
         // Without random bytes there is no salt.
         hash.map_err(|_| Failure::Refused(Refusal::Stopped))
     }
@@ -90,7 +96,7 @@ impl Passwords {
         if print.is_some_and(|print| self.remembers(&print)) {
             return Ok(true);
         }
-        let compared = hash.unwrap_or(NOBODY).to_owned();
+        let compared = hash.map_or_else(|| format!("$2b${:02}${NOBODY}", cost()), str::to_owned);
         let short = password.len() <= MAX_PASSWORD_BYTES;
         let shown = cut(password).to_vec();
         let turn = self.turn().await?;
