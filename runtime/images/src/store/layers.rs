@@ -158,9 +158,6 @@ impl ImageStore {
     pub(super) fn keep_downloads(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
-            if let Some(count) = self.pins.all().get_mut(&layer) {
-                count.is_unused = true;
-            }
             if self.stays(&layer) {
                 continue;
             }
@@ -416,6 +413,9 @@ impl ImageStore {
     pub(super) fn drop_unused(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
+            if let Some(count) = self.pins.all().get_mut(&layer) {
+                count.is_unused = true;
+            }
             if self.stays(&layer) {
                 continue;
             }
