@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use berth_harness::{Scratch, Store, request, until};
@@ -46,25 +45,18 @@ fn slow_heads_and_idle_connections_hold_up_nobody() {
     let slow = room_for(2_000);
     let begun = Instant::now();
     let mut slow = crowd(address, slow, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
-    let done = AtomicBool::new(false);
     let cut = std::thread::scope(|scope| {
         let dripping = scope.spawn(|| {
-            let mut cut = 0;
-            while cut < slow.len()
-                && !done.load(Ordering::Relaxed)
-                && begun.elapsed() < Duration::from_secs(30)
-            {
-                cut = slow
+            until("the end of the slow heads", Duration::from_secs(60), || {
+                let cut = slow
                     .iter_mut()
                     .filter_map(|socket| socket.write_all(b"x").err())
                     .count();
-            }
-            cut
+                (cut == slow.len() || begun.elapsed() >= Duration::from_secs(30)).then_some(cut)
+            })
         });
         expect_fast("a client beside slow heads", address);
-        let cut = dripping.join().unwrap();
-        done.store(true, Ordering::Relaxed);
-        cut
+        dripping.join().unwrap()
     });
     assert_eq!(cut, slow.len(), "every slow head is cut, dripping or not");
     println!("{cut} slow heads were cut within {:?}", begun.elapsed());
@@ -95,13 +87,14 @@ fn crowds_that_come_and_go_leave_no_memory_behind() {
     let count = room_for(2_000);
     let mut after = Vec::new();
     for _ in 0..5 {
-        let mut sockets = crowd(
-            store.address(),
-            count,
-            b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n",
-        );
-        for socket in &mut sockets {
-            read_answer(socket);
+        // The allocator keeps the peak of the requests in progress. Unless that is bounded, it depends on the machine's load.
+        let mut sockets = Vec::new();
+        while sockets.len() < count {
+            let request = b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n";
+            for mut socket in crowd(store.address(), (count - sockets.len()).min(50), request) {
+                read_answer(&mut socket);
+                sockets.push(socket);
+            }
         }
         drop(sockets);
         expect_released(&store, "connections that left", Duration::from_secs(60));

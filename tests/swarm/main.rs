@@ -30,7 +30,7 @@ mod view;
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, DockerCli, Finished, Hosts, request, request_unix, until};
+use berth_harness::{Berth, DockerCli, Finished, Hosts, eventually, request, request_unix, until};
 use serde_json::Value;
 
 /// Longest wait for something that takes a moment.
@@ -55,7 +55,7 @@ fn keys(hosts: &Hosts, at: u8, method: &str, target: &str, body: &str) -> Option
 
 /// Waits until a value that was written on one host is read on another.
 fn expect_key(hosts: &Hosts, at: u8, key: &str, value: &str) {
-    until(&format!("{key} on host {at}"), PATIENCE, || {
+    eventually(&format!("{key} on host {at}"), PATIENCE, || {
         let found = keys(hosts, at, "GET", &format!("/v2/keys/{key}"), "")?;
         (found["node"]["value"] == value).then_some(())
     });
@@ -87,7 +87,7 @@ fn list(hosts: &Hosts, at: u8, target: &str) -> Vec<Value> {
 
 /// Waits until so many members have a vote.
 fn expect_voters(hosts: &Hosts, count: usize) {
-    until(&format!("{count} voters"), PATIENCE, || {
+    eventually(&format!("{count} voters"), PATIENCE, || {
         let members = keys(hosts, 0, "GET", "/berth/members", "")?;
         let members = members["members"].as_array()?.clone();
         let voters = members
@@ -121,7 +121,7 @@ fn shell(hosts: &Hosts, at: u8, line: &str) {
 
 /// Waits until host `at` lists a host as silent.
 fn expect_lost(hosts: &Hosts, at: u8, lost: u8) {
-    until(&format!("host{lost} to be lost"), PATIENCE, || {
+    eventually(&format!("host{lost} to be lost"), PATIENCE, || {
         let is_lost = |row: &Value| row["host"]["name"] == format!("host{lost}") && row["silent"].is_u64();
         list(hosts, at, "/berth/hosts").iter().any(is_lost).then_some(())
     });

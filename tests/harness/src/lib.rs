@@ -43,7 +43,7 @@ pub use saved::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
 pub use typed::Typed;
 pub use v3::{V3, V3Stream, base64, number_of, text_of};
-pub use wait::until;
+pub use wait::{eventually, until};
 
 /// Whether the long tests go to their full numbers: with `BERTH_TEST_FULL=1` in the environment.
 #[must_use]

@@ -34,7 +34,8 @@ const HIDDEN_SETTINGS: [(&str, &str); 3] = [
 ];
 /// Each engine that lists its images copies and hashes the binary for the built-in image, or else this.
 const SMALL_PROGRAM: &str = "/bin/busybox";
-const HEAVY_NICENESS: i32 = 10;
+/// A third of the usual share. With less, a heavy test could reach the timeout on a busy machine.
+const HEAVY_NICENESS: i32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the tests of one run share.

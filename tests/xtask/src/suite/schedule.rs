@@ -11,7 +11,7 @@ use super::catalog::Test;
 const RULES: &str = include_str!("../../../schedule.txt");
 
 /// Tests start while fewer threads than this want each processor: enough to keep it busy, and few enough to meet timeouts.
-const TARGET_LOAD: f32 = 4.0;
+const TARGET_LOAD: f32 = 3.5;
 /// Tests for each processor, however idle the machine is.
 const MAX_TESTS: usize = 12;
 /// A younger test does not show in the load yet, and counts as one busy thread.
@@ -115,12 +115,18 @@ impl Queue {
         {
             return None;
         }
+        // Election tests work in bursts. A few others beside them fill the gaps.
+        let has_gaps = election > 0 && count(Group::Waiting) < self.processors;
+        let filler = self
+            .tests
+            .iter()
+            .rposition(|(_, group)| has_gaps && *group == Group::Waiting);
         let next = self.tests.iter().rposition(|(_, group)| match group {
             Group::Waiting => true,
             Group::Heavy => election == 0 && heavy < self.processors,
             Group::Election => heavy == 0,
         })?;
-        Some(self.tests.remove(next))
+        Some(self.tests.remove(filler.unwrap_or(next)))
     }
 }
 
@@ -162,6 +168,16 @@ mod tests {
         );
         assert_eq!(next(&mut queue(&programs[..1]), &[Group::Election], 0.0), None);
         assert_eq!(next(&mut queue(&programs), &[Group::Heavy; 2], 0.0), None);
+    }
+
+    #[test]
+    fn a_few_waiting_tests_run_beside_election_tests() {
+        let next = |running: &[Group]| next(&mut queue(&["cli", "cluster"]), running, 0.0);
+        assert_eq!(next(&[Group::Election, Group::Waiting]), Some(Group::Waiting));
+        assert_eq!(
+            next(&[Group::Election, Group::Waiting, Group::Waiting]),
+            Some(Group::Election)
+        );
     }
 
     #[test]
