@@ -85,26 +85,26 @@ fn crowds_that_come_and_go_leave_no_memory_behind() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let count = room_for(2_000);
-    let mut after = Vec::new();
+    let mut peaks = Vec::new();
     for _ in 0..5 {
-        // The allocator keeps the peak of the requests in progress. Unless that is bounded, it depends on the machine's load.
-        let mut sockets = Vec::new();
-        while sockets.len() < count {
-            let request = b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n";
-            for mut socket in crowd(store.address(), (count - sockets.len()).min(50), request) {
-                read_answer(&mut socket);
-                sockets.push(socket);
-            }
+        let mut sockets = crowd(
+            store.address(),
+            count,
+            b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n",
+        );
+        for socket in &mut sockets {
+            read_answer(socket);
         }
+        // A leak adds to the peak. How much the allocator returns afterwards varies by 7 MiB.
+        peaks.push(resident(&store));
         drop(sockets);
         expect_released(&store, "connections that left", Duration::from_secs(60));
-        after.push(resident(&store));
     }
-    println!("KiB after each of five crowds: {after:?}");
+    println!("KiB with each of five crowds: {peaks:?}");
     // The first crowd makes the allocator's arenas.
     assert!(
-        after[4] < after[1] + 6 * 1024,
-        "memory grows with each crowd: {after:?}"
+        peaks[4] < peaks[1] + 6 * 1024,
+        "memory grows with each crowd: {peaks:?}"
     );
 }
 
