@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::networks::network_id_in;
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::error::ClusterError;
+use crate::state::view::View;
 use crate::transport::http::{encode, image_path};
 
 /// With this many digits, the beginning of an id is unique and no accident of a name.
@@ -19,23 +20,53 @@ pub(super) fn is_short_id(reference: &str) -> bool {
     (1..UNIQUE_DIGITS).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// The ids of one kind that only the store can tell of a host, given whether that is silent.
+type StoredIds = fn(&View, &str, bool) -> Vec<String>;
+
+/// A placed container may be on no engine while it moves.
+fn stored_containers(view: &View, host: &str, is_silent: bool) -> Vec<String> {
+    let listed = view.listed_on(host).filter(|_| is_silent).map(|one| &one.id);
+    let placed = view.containers.iter().filter(|(_, one)| one.host() == Some(host));
+    listed.chain(placed.map(|(id, _)| id)).cloned().collect()
+}
+
+fn stored_images(view: &View, host: &str, is_silent: bool) -> Vec<String> {
+    let status = view.status.get(host).filter(|_| is_silent).into_iter();
+    status
+        .flat_map(|status| status.inventory.images.keys().cloned())
+        .collect()
+}
+
+fn stored_networks(view: &View, host: &str, is_silent: bool) -> Vec<String> {
+    let status = view.status.get(host).filter(|_| is_silent).into_iter();
+    status
+        .flat_map(|status| status.inventory.networks.keys().cloned())
+        .collect()
+}
+
 impl Router {
-    /// The only id that begins with a reference, among those that engines find at `target` and those that the store has.
+    /// The only id that begins with a reference, among those that engines find at `target`. The `stored` ones count too.
     async fn unique_id(
         self: &Arc<Self>,
         reference: &str,
         target: &str,
-        mut ids: BTreeSet<String>,
+        stored: StoredIds,
     ) -> Result<Option<String>, ClusterError> {
-        ids.retain(|id| id.starts_with(reference));
         let view = self.store.snapshot();
         let is_asked = |host: &str| host == self.identity.id || !view.is_lost(host);
-        for (_, response) in self.ask_some(target, is_asked, RESPONSE_TIMEOUT).await {
-            if let Some(response) = response.ok().filter(|one| one.status != StatusCode::NOT_FOUND) {
+        let (mut ids, mut silent) = (BTreeSet::new(), BTreeSet::from_iter(view.hosts.keys()));
+        for (host, response) in self.ask_some(target, is_asked, RESPONSE_TIMEOUT).await {
+            let Ok(response) = response else { continue };
+            silent.remove(&host.id);
+            if response.status != StatusCode::NOT_FOUND {
                 let document: Value = response.success()?.document().unwrap_or_default();
                 ids.extend(document["Id"].as_str().map(str::to_owned));
             }
         }
+        for host in view.hosts.keys() {
+            ids.extend(stored(&view, host, silent.contains(host)));
+        }
+        ids.retain(|id| id.trim_start_matches("sha256:").starts_with(reference));
         if ids.len() > 1 {
             return Err(ClusterError::bad_request(format!(
                 "multiple IDs found with provided prefix: {reference}"
@@ -46,11 +77,7 @@ impl Router {
 
     /// The full id for a short one that is no container's name.
     pub(super) async fn container_id(self: &Arc<Self>, short: &str) -> Result<Option<String>, ClusterError> {
-        let view = self.store.snapshot();
-        let lost = view.hosts.keys().filter(|host| view.is_lost(host));
-        let listed = lost.flat_map(|host| view.listed_on(host)).map(|one| &one.id);
-        let stored = listed.chain(view.containers.keys()).cloned().collect();
-        self.unique_id(short, &format!("/containers/{short}/json"), stored)
+        self.unique_id(short, &format!("/containers/{short}/json"), stored_containers)
             .await
     }
 
@@ -68,7 +95,7 @@ impl Router {
             return Ok(name);
         }
         let id = self
-            .unique_id(reference, &image_path(reference, "json"), BTreeSet::new())
+            .unique_id(reference, &image_path(reference, "json"), stored_images)
             .await?;
         Ok(id.unwrap_or(name))
     }
@@ -105,7 +132,7 @@ impl Router {
             named.extend(id.map(str::to_owned));
         }
         let id = match named.len() {
-            0 => self.unique_id(reference, &target, BTreeSet::new()).await?,
+            0 => self.unique_id(reference, &target, stored_networks).await?,
             1 => named.pop_first(),
             _ => {
                 return Err(ClusterError::Conflict(format!(
