@@ -106,3 +106,38 @@ fn a_change_of_labels_does_not_repeat_a_drain() {
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["web"]);
 }
+
+#[test]
+fn a_restart_does_not_start_the_instance_that_a_move_is_stopping() {
+    let hosts = crate::cluster(2);
+    let own = &hosts.docker(1)[0];
+    let script = "trap 'echo stopping' TERM; echo ready; while :; do sleep 1000 & wait; done";
+    let run = [
+        "run",
+        "-d",
+        "--name=web",
+        "--restart=always",
+        "--stop-timeout=25",
+        "app",
+        "sh",
+        "-c",
+        script,
+    ];
+    let expect_log = |line: &str| {
+        until(line, PATIENCE, || {
+            own.ok(&["logs", "web"]).contains(line).then_some(())
+        })
+    };
+    crate::only_on(&hosts, 1, || door(&hosts, 0).ok(&run));
+    expect_log("ready");
+    std::thread::scope(|scope| {
+        let drain = scope.spawn(|| hosts.berth(0, &["drain", "host1"]));
+        expect_log("stopping");
+        own.run(&["restart", "-t", "0", "web"])
+            .refused("is moving to another host");
+        assert!(running_on(&hosts, 1).is_empty());
+        drain.join().unwrap().ok();
+    });
+    assert_eq!(running_on(&hosts, 0), ["web"]);
+    hosts.docker(0)[0].ok(&["rm", "-f", "web"]);
+}

@@ -39,6 +39,10 @@ impl StartGate for Closed {
         false
     }
 
+    fn is_leaving(&self, _: &str) -> bool {
+        false
+    }
+
     fn changed(&self, _: &str) {}
 
     fn passed(&self, _: &str) {}

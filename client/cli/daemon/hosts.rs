@@ -167,6 +167,10 @@ impl StartGate for Gate {
         self.0.is_needed(id)
     }
 
+    fn is_leaving(&self, id: &str) -> bool {
+        self.0.is_leaving(id)
+    }
+
     fn changed(&self, id: &str) {
         self.0.changed(id);
     }

@@ -206,6 +206,12 @@ impl Cluster {
         self.joined().is_some_and(|joined| joined.agent.is_needed(id))
     }
 
+    /// Whether a move has begun to stop one of this host's containers.
+    #[must_use]
+    pub fn is_leaving(&self, id: &str) -> bool {
+        self.joined().is_some_and(|joined| joined.agent.is_leaving(id))
+    }
+
     /// The settings or the state of one of this host's containers have changed.
     pub fn changed(&self, id: &str) {
         if let Some(joined) = self.joined() {

@@ -356,7 +356,8 @@ impl Agent<'_> {
     fn forget(&self, state: &State, local: &Local, id: &str, container: &Container) -> Step {
         let mut writes = self.writes();
         writes.if_unchanged(id, container).evict_staged(id, container);
-        if local.instances.contains_key(id) {
+        // Before this host has confirmed its containers, the client may have removed a copy that it knew to be replaced.
+        if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
             writes.evict_on_marked_hosts(state, id, false);
         }
         Step::Write(writes.forget(id).done())

@@ -216,10 +216,9 @@ impl Lan {
     /// Nothing is cut any more.
     pub fn heal(&self) {
         for from in 0..self.hosts {
-            ok(
-                "ip",
-                &format!("-n {} neigh flush dev eth0 nud all", self.host(from)),
-            );
+            // It fails when traffic brings entries back as fast as they go. Those are right.
+            let arguments = format!("-n {} neigh flush dev eth0 nud all", self.host(from));
+            run(Command::new("ip").args(arguments.split_whitespace()), PATIENCE);
         }
     }
 }

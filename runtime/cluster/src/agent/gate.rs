@@ -123,6 +123,17 @@ impl AgentState {
         self.records.get(id).is_some() && (is_underway || !view.is_known || self.records.is_starting(id))
     }
 
+    /// Whether a move has begun to stop a container, and was not aborted. The record is marked before the stop, so no start can
+    /// follow that.
+    pub(crate) fn is_leaving(&self, id: &str) -> bool {
+        let stopped_for = self.records.get(id).and_then(|record| record.stopped_for);
+        let view = self.store.snapshot();
+        let placement = view.containers.get(id).and_then(|one| one.placement.as_ref());
+        placement.is_some_and(|placement| {
+            placement.host != self.identity.id && Some(placement.index) == stopped_for
+        })
+    }
+
     /// The engine has started that container, or will not.
     pub(crate) fn passed(&self, id: &str) {
         self.interrupted.remove(id);

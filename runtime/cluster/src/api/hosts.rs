@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_discovery::announce::BEAT;
+use berth_scheduler::keys;
+use berth_sdk::GetOptions;
 use berth_wire::cluster::HostRow;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -43,6 +45,14 @@ impl Joined {
     /// All hosts, and whether their members vote.
     pub(super) async fn rows_with_votes(&self) -> Vec<HostRow> {
         let mut rows = self.host_rows().await;
+        if rows.iter().any(|row| row.is_own && row.silent.is_none()) {
+            // A member that catches up passes through earlier memberships. A quorum read returns after those.
+            let quorum = GetOptions {
+                quorum: true,
+                ..GetOptions::default()
+            };
+            drop(timeout(VOTES_TIMEOUT, self.store.client.get(&keys::membership(), quorum)).await);
+        }
         let members = timeout(VOTES_TIMEOUT, self.store.client.standings()).await;
         let members = members.map(Result::unwrap_or_default).unwrap_or_default();
         for row in &mut rows {

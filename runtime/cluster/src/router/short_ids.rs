@@ -20,7 +20,7 @@ pub(super) fn is_short_id(reference: &str) -> bool {
     (1..UNIQUE_DIGITS).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The ids of one kind that only the store can tell of a host, given whether that is silent.
+/// The ids of one kind that only the store has for a host, given whether that is silent.
 type StoredIds = fn(&View, &str, bool) -> Vec<String>;
 
 /// A placed container may be on no engine while it moves.
@@ -83,6 +83,15 @@ impl Router {
 
     /// A reference to the same image that no engine can take for a short id.
     pub(super) async fn exact_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
+        if let Some(digits) = reference
+            .strip_prefix("sha256:")
+            .filter(|digits| is_short_id(digits))
+        {
+            let id = self
+                .unique_id(digits, &image_path(reference, "json"), stored_images)
+                .await?;
+            return Ok(id.unwrap_or_else(|| reference.to_owned()));
+        }
         if !is_short_id(reference) {
             return Ok(reference.to_owned());
         }

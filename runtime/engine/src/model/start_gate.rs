@@ -25,6 +25,9 @@ pub trait StartGate: Debug + Send + Sync {
     /// Whether a container that does not run is needed all the same, so that a prune leaves it: it moves, or waits for its start.
     fn is_needed(&self, id: &str) -> bool;
 
+    /// Whether a move has begun to stop a container. Another host is about to run it, so it does not start here.
+    fn is_leaving(&self, id: &str) -> bool;
+
     /// The settings or the state of a container have changed, perhaps without an event.
     fn changed(&self, id: &str);
 

@@ -179,3 +179,22 @@ fn removing_a_replaced_instance_removes_its_successor_too() {
     start(&mut cluster, &["b"]);
     assert!(cluster.running("web").is_empty());
 }
+
+#[test]
+fn a_replaced_instance_that_was_removed_before_the_restore_spares_its_successor() {
+    let mut cluster = web_on_a();
+    let backup = cluster.backup();
+    cluster.lose(&["a"]);
+    cluster
+        .locals
+        .get_mut("a")
+        .unwrap()
+        .instances
+        .get_mut("web")
+        .unwrap()
+        .observed = None;
+    cluster.restore(backup);
+    start(&mut cluster, &["a", "c"]);
+    start(&mut cluster, &["b"]);
+    assert_eq!(cluster.running("web"), ["b"]);
+}

@@ -135,7 +135,7 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
         command
             .envs(HIDDEN_SETTINGS)
             .env("TMPDIR", sandbox::MEMORY_DIRECTORY);
-        // Go's programs spend a fifth of a short run on the collector and on idle threads.
+        // Go's programs spend a seventh of a short run on the collector and on idle threads.
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
     }
     command.stdout(output.try_clone()?).stderr(output);

@@ -11,6 +11,17 @@ use super::{Actions, Shared};
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 impl Actions {
+    /// Asks the gate whether a container may start, and returns its deadline.
+    pub(super) fn admit(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
+        if self.shared.gate.as_ref().is_some_and(|gate| gate.is_leaving(id)) {
+            return Err(LaunchFailure {
+                message: "the container is moving to another host, and does not start on this one".to_owned(),
+                kind: LaunchFailureKind::Host,
+            });
+        }
+        self.deadline(id)
+    }
+
     /// The deadline with which a container starts, if it has one.
     pub(crate) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         let deadline = self.shared.gate.as_ref().and_then(|gate| gate.deadline(id));

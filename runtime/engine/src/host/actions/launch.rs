@@ -57,7 +57,7 @@ impl Actions {
 
     fn launch_blocking(&self, container: &Container) -> Result<(Launched, Recorded), LaunchFailure> {
         let shared = &self.shared;
-        let deadline = self.deadline(&container.id)?;
+        let deadline = self.admit(&container.id)?;
         let _under_way = shared.starts.begin();
         let directory = self.directory(&container.id);
         if let Some(target) = LogTarget::of(container) {
