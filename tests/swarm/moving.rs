@@ -135,7 +135,8 @@ fn a_restart_does_not_start_the_instance_that_a_move_is_stopping() {
         expect_log("stopping");
         own.run(&["restart", "-t", "0", "web"])
             .refused("is moving to another host");
-        assert!(running_on(&hosts, 1).is_empty());
+        // Until it is removed, its policy keeps it listed as restarting.
+        assert_eq!(own.ok(&["ps", "-q", "--filter", "status=running"]), "");
         drain.join().unwrap().ok();
     });
     assert_eq!(running_on(&hosts, 0), ["web"]);
