@@ -153,3 +153,19 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
     assert_eq!(pid(&hosts, 3, "kept"), kept);
     run_on(&hosts, 3, "later");
 }
+
+#[test]
+fn a_member_without_its_data_serves_no_empty_store_and_is_replaced() {
+    let mut hosts = cluster(3);
+    put(&hosts, 0, "kept", "yes");
+    for at in [2, 1] {
+        assert!(hosts.process(at).stop().success());
+    }
+    std::fs::remove_dir_all(hosts.path(2, "data/store")).unwrap();
+    hosts.begin(2, "host2");
+    assert_eq!(keys(&hosts, 2, "PUT", "/v2/keys/lost", "value=1"), None);
+    assert!(hosts.log(2).contains("the data of this host's member is missing"));
+    hosts.begin(1, "host1");
+    expect_key(&hosts, 2, "kept", "yes");
+    crate::expect_voters(&hosts, 3);
+}

@@ -42,6 +42,12 @@ fn a_lost_member_is_unhealthy_and_leaves_the_lookups() {
     let id = hosts.docker(2)[0].ok(&["ps", "-q"]);
     assert_eq!(hosts.berth(2, &["why", &id[..2]]).code, 1, "too short for an id");
     hosts.berth(0, &["cluster-health"]).ok();
+    crate::shell(&hosts, 2, "iptables -A INPUT -p tcp --syn --dport 2377 -j REJECT");
+    let health = hosts.berth(0, &["cluster-health"]);
+    assert!(
+        health.code == 5 && health.stdout.contains("no result from host host2"),
+        "{health:?}"
+    );
     // Its kernel still accepts connections.
     hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);
     until("no registration", PATIENCE, || {

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub(crate) struct ProcessStore {
     data_dir: PathBuf,
     directories: StoreDirectories,
     node: Mutex<Option<Node>>,
+    /// See [`StoreHalf::is_data_missing`].
+    is_data_missing: AtomicBool,
     /// As they were bound first: those who use them stay.
     addresses: StdMutex<Vec<SocketAddr>>,
     announcing: OnceLock<Arc<Announcing>>,
@@ -52,6 +55,7 @@ impl ProcessStore {
             directories: StoreDirectories::new(data_dir.clone()),
             data_dir,
             node: Mutex::default(),
+            is_data_missing: AtomicBool::new(false),
             addresses: StdMutex::default(),
             announcing: OnceLock::new(),
             socket,
@@ -68,7 +72,17 @@ impl ProcessStore {
     pub(crate) async fn begin(&self, role: StoreRole) -> anyhow::Result<()> {
         // The host becomes a gateway as soon as it has looked at its store.
         let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
-        let config = self.config(role)?.filter(|_| !is_replaced);
+        // An empty store in its place would acknowledge writes that the cluster never gets.
+        let is_missing = matches!(role, StoreRole::Member(_)) && !Node::exists(&self.data_dir);
+        self.is_data_missing.store(is_missing, Ordering::Relaxed);
+        if is_missing {
+            tracing::error!(
+                directory = %self.data_dir.display(),
+                "the data of this host's member is missing, and no keys are served until a majority of the members replaces it. \
+                 If there is none: stop berth and put the directory back or restore a backup, or run berth leave --force"
+            );
+        }
+        let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
         // A gateway serves there.
         let plain = config::node(&self.flags, &self.data_dir, Names::Berth)?.client_listen;
         let count = plain.len();
@@ -130,6 +144,7 @@ impl ProcessStore {
         if let Some(node) = node.take() {
             node.shutdown().await;
         }
+        self.is_data_missing.store(false, Ordering::Relaxed);
         let is_new_member =
             matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
         if is_new_member {
@@ -265,6 +280,10 @@ impl StoreHalf for ProcessStore {
 
     fn was_removed(&self) -> bool {
         Node::was_removed(&self.data_dir)
+    }
+
+    fn is_data_missing(&self) -> bool {
+        self.is_data_missing.load(Ordering::Relaxed)
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {

@@ -193,7 +193,10 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
         ..Outcome::default()
     };
     let done = match step {
-        Step::Write(transaction) => return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await,
+        Step::Write(transaction) => {
+            warn_if_missing(&agent, &id, &container);
+            return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await;
+        }
         Step::Release(transaction) => return write(&agent, &id, &transaction, true).await,
         Step::Confirm(transaction) => return confirm(&agent, &transaction).await,
         Step::Prefetch(image) => {
@@ -252,6 +255,19 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
         is_soft: false,
     });
     outcome
+}
+
+/// A record outlasts the store's documents of its container, unless the disk or the store has gone back in time.
+fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
+    if container.is_settled()
+        && container.host() == Some(&agent.identity.id)
+        && agent.records.get(id).is_none()
+    {
+        tracing::warn!(
+            container = container.name(),
+            "the store lists a container that is not on this host's disk, and forgets it"
+        );
+    }
 }
 
 /// Once the mark of a restore is gone, other hosts trust this one's list of volumes while it is down.

@@ -54,6 +54,12 @@ impl Node {
         crate::disk::Disk::holds_removed(data_dir)
     }
 
+    /// Whether a data directory holds a member. In any other one a new, empty member starts.
+    #[must_use]
+    pub fn exists(data_dir: &std::path::Path) -> bool {
+        crate::disk::Disk::holds_member(data_dir)
+    }
+
     /// Starts a node; when it returns, clients are served. It must run in a Tokio runtime.
     ///
     /// With `force_new_cluster` the member leaves its cluster first. That is refused while a majority of it answers, or when

@@ -31,7 +31,7 @@ impl World {
                 self.log(&format!("the disk of host{at} is full"));
                 self.hosts.leave_free(at, 0);
             }
-            45..52 => {
+            45..52 if self.knows_a_member(at) => {
                 let old = self.addresses[usize::from(at)];
                 let new = (old + 100) % 200;
                 self.addresses[usize::from(at)] = new;
@@ -56,6 +56,21 @@ impl World {
             }
             _ => (0..self.count).for_each(|at| self.recover(at)),
         }
+    }
+
+    /// Whether a host has the present address of another member, if there is one. Members that all get new addresses at once do
+    /// not find each other (`docs/CLUSTER.md`).
+    fn knows_a_member(&self, at: u8) -> bool {
+        let rows = self.rows(at).unwrap_or_default();
+        let is_member =
+            |row: &&Value| row["host"]["is_member"] == true && row["host"]["name"] != format!("host{at}");
+        let members: Vec<&Value> = rows.iter().filter(is_member).collect();
+        let is_current = |row: &&Value| {
+            self.addresses
+                .iter()
+                .any(|last| row["host"]["address"] == format!("192.0.2.{last}"))
+        };
+        members.is_empty() || members.iter().any(is_current)
     }
 
     fn network(&self, at: u8, line: &str) {

@@ -236,11 +236,8 @@ async fn look(session: &Session) -> Outcome {
             print_line(&format!(
                 "member {id} is unreachable: [{urls}] are all unreachable"
             ))?;
-        } else if shares_urls && is_unhealthy_on_its_host(session, member).await {
-            print_line(&format!(
-                "member {id} is unhealthy: got unhealthy result from host {}",
-                member.name
-            ))?;
+        } else if shares_urls && let Some(fault) = fault_on_its_host(session, member).await {
+            print_line(&format!("member {id} is {fault} host {}", member.name))?;
         } else if examine(session, member, cluster.as_deref()).await? {
             healthy += 1;
         }
@@ -255,11 +252,18 @@ async fn look(session: &Session) -> Outcome {
 }
 
 /// Has the local member ask that of another host. Older builds cannot.
-async fn is_unhealthy_on_its_host(session: &Session, member: &Member) -> bool {
+async fn fault_on_its_host(session: &Session, member: &Member) -> Option<&'static str> {
     let path = key_path("/berth/hosts", &format!("{}/health", member.name));
-    let response = session.client().raw(Method::GET, &path, None).await;
-    let health = response.map(|response| serde_json::from_slice::<Health>(&response.body));
-    matches!(health, Ok(Ok(health)) if health.health == "false")
+    let response = session.client().raw(Method::GET, &path, None).await.ok()?;
+    match serde_json::from_slice::<Health>(&response.body)
+        .ok()?
+        .health
+        .as_str()
+    {
+        "false" => Some("unhealthy: got unhealthy result from"),
+        "unknown" => Some("unreachable: got no result from"),
+        _ => None,
+    }
 }
 
 /// Whether a member's process closes an empty connection to one of its peer URLs. The kernel accepts one for a frozen process, too.

@@ -25,7 +25,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// All hosts with their containers for an empty path, the log of a container for `HOST/logs/CONTAINER`, and what a
-    /// host's member says at `/health` for `NAME/health`.
+    /// host's member says at `/health` for `NAME/health`, or `unknown`.
     pub async fn page(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
         let joined = self.joined()?;
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
@@ -55,11 +55,14 @@ impl Cluster {
                 (is_id && response.status.is_success()).then(|| (TEXT, plain(&response.body)))
             }
             [name, "health"] => {
-                let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await.ok()??;
-                Some((
-                    JSON,
-                    json!({ "health": health.to_string() }).to_string().into_bytes(),
-                ))
+                let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await;
+                let health = match health {
+                    Ok(Some(health)) => health.to_string(),
+                    // The client asks the local member then.
+                    _ if name == joined.identity.name() || !joined.store.snapshot().is_known => return None,
+                    _ => "unknown".to_owned(),
+                };
+                Some((JSON, json!({ "health": health }).to_string().into_bytes()))
             }
             _ => None,
         }

@@ -50,6 +50,7 @@ async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<Str
         quorum: true,
         ..GetOptions::default()
     };
+    let deadline = Instant::now() + STORE_START;
     loop {
         let known = match store.get(&key, quorum).await {
             Ok(response) => Some(response.event.node.value.unwrap_or_default()),
@@ -72,10 +73,11 @@ async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<Str
             Ok(_) => return Ok(secret),
             // Another command has changed the secret meanwhile.
             Err(error)
-                if matches!(
-                    error.store_code(),
-                    Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)
-                ) => {}
+                if Instant::now() < deadline
+                    && matches!(
+                        error.store_code(),
+                        Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)
+                    ) => {}
             Err(error) => return Err(write_error(&error)),
         }
     }

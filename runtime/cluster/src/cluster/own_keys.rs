@@ -86,7 +86,7 @@ impl OwnKeys {
             .take(NAMED)
             .collect();
         Err(ClusterError::bad_request(format!(
-            "the store of this host has {count} keys of its own ({}{}), and will be the cluster's. Join with --keep-keys to write \
+            "the store of this host has {count} keys of its own ({}{}), and will be the cluster's. Use berth join with --keep-keys to write \
              them there, where they are free, or with --drop-keys to leave them behind: berth leave brings them back",
             named.join(", "),
             if count > NAMED { ", …" } else { "" }

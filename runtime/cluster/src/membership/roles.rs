@@ -51,6 +51,9 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// Whether the other members have removed the member of this host.
     fn was_removed(&self) -> bool;
 
+    /// Whether the member of this host was not started, because its data directory was missing or empty.
+    fn is_data_missing(&self) -> bool;
+
     /// The addresses for clients, those without TLS only.
     fn addresses(&self) -> Vec<SocketAddr>;
 

@@ -29,8 +29,19 @@ const NOBODY: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 
 /// [`COST`], or less by a hidden setting for tests.
 fn cost() -> u32 {
-    let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
-    hidden.and_then(|cost| cost.parse().ok()).unwrap_or(COST)
+    static CHOSEN: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
+        let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
+        let hidden = hidden.and_then(|cost| cost.parse().ok());
+        hidden
+            .inspect(|cost| {
+                tracing::info!(
+                    cost,
+                    "BERTH_TEST_BCRYPT_COST sets the strength of password hashes"
+                )
+            })
+            .unwrap_or(COST)
+    });
+    *CHOSEN
 }
 
 /// Checks and hashes passwords.
