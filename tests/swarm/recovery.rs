@@ -166,6 +166,9 @@ fn a_member_without_its_data_serves_no_empty_store_and_is_replaced() {
     assert_eq!(keys(&hosts, 2, "PUT", "/v2/keys/lost", "value=1"), None);
     assert!(hosts.log(2).contains("the data of this host's member is missing"));
     hosts.begin(1, "host1");
-    expect_key(&hosts, 2, "kept", "yes");
+    until("its new member", 2 * PATIENCE, || {
+        hosts.path(2, "data/store/member").exists().then_some(())
+    });
     crate::expect_voters(&hosts, 3);
+    expect_key(&hosts, 2, "kept", "yes");
 }

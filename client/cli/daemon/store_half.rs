@@ -78,8 +78,8 @@ impl ProcessStore {
         if is_missing {
             tracing::error!(
                 directory = %self.data_dir.display(),
-                "the data of this host's member is missing, and no keys are served until a majority of the members replaces it. \
-                 If there is none: stop berth and put the directory back or restore a backup, or run berth leave --force"
+                "the data of this host's member is missing, so it passes requests on to the other members. \
+                 If they have no majority: stop berth and put the directory back or restore a backup, or run berth leave --force"
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);

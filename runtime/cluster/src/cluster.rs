@@ -320,9 +320,10 @@ impl Cluster {
         let transport = Arc::new(PeerTransport::open(self.folder.clone())?);
         let upstreams = Arc::new(Upstreams::new(Arc::clone(&transport), own.peers.clone())?);
         let addresses = self.half.addresses();
+        let has_member = own.is_member && !self.half.is_data_missing();
         let (relay, store) = if listener.is_none() {
             duplicate::private_relay(&own, &upstreams).await?
-        } else if own.is_member {
+        } else if has_member {
             (None, self.store.clone())
         } else {
             (
@@ -334,7 +335,7 @@ impl Cluster {
             .map_err(|error| ClusterError::internal("reading the host's key", &error))?;
         let (store, following) =
             ClusterStore::new(store.with_header(HeaderName::from_static(HOSTS_KEY), key));
-        let store_at = watch::Sender::new(addresses.first().copied().filter(|_| own.is_member));
+        let store_at = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
         let joined = Arc::new(self.assemble(own, store, transport, upstreams)?);
         let socket = self.half.open_socket().await?;
         let mut tasks = JoinSet::new();

@@ -267,9 +267,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Becomes a gateway when the others have replaced the member of this host.
+    /// Becomes a gateway when the others have replaced the member of this host, or its data is missing.
     pub(super) async fn step_down(&self, joined: &Joined) -> Result<(), ClusterError> {
-        if !self.half.was_removed() {
+        if self.half.is_data_missing() {
+            // The member has forgotten its votes, so it must not return under its id.
+            joined.store.require_synced()?;
+            self.remove_member(joined, &joined.identity.name()).await?;
+        } else if !self.half.was_removed() {
             return Ok(());
         }
         tracing::warn!("the other members have removed this one: the host is a gateway now");
@@ -285,7 +289,9 @@ impl Cluster {
         if let Some(running) = self.running().as_ref() {
             running.store_at.send_replace(None);
         }
-        self.half.change(StoreRole::Removed).await?;
+        if let Err(error) = self.half.change(StoreRole::Removed).await {
+            tracing::warn!(reason = %error, "the data of the removed member was not set aside");
+        }
         if self
             .running()
             .as_ref()

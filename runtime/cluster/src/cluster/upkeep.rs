@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use berth_sdk::query_of;
 use berth_wire::cluster::{HOSTS_KEY, HostDocument};
-use berth_wire::etcd::MembersBody;
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
@@ -143,28 +142,10 @@ impl Cluster {
         let Ok(_changing) = self.changing.try_lock() else {
             return Ok(());
         };
-        if self.half.is_data_missing() {
-            remove_own_member(joined).await?;
-            return self.become_gateway(joined).await;
-        }
         self.step_down(joined).await?;
         self.replace_lost_member(joined).await?;
         self.settle_role(joined).await
     }
-}
-
-/// Has the other members remove that of this host, which does not run. It has forgotten its votes, so it needs a new id.
-async fn remove_own_member(joined: &Joined) -> Result<(), ClusterError> {
-    let own = joined.identity.own();
-    let request = |line| request_members(&joined.transport, &own.key, &own.peers, line, String::new());
-    let listed = request((Method::GET, "/v2/members")).await?;
-    let MembersBody { members } = serde_json::from_slice(&listed.body)
-        .map_err(|error| ClusterError::internal("reading the list of members", &error))?;
-    let Some(member) = members.iter().find(|member| member.name == own.name) else {
-        return Ok(());
-    };
-    let target = format!("/v2/members/{}", member.id);
-    request((Method::DELETE, &target)).await.map(drop)
 }
 
 /// Writes the host's document if it is out of date. A missing one means that the host was removed.
