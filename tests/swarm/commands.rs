@@ -319,3 +319,30 @@ fn the_store_follows_a_container_that_waits_for_its_restart() {
     docker.ok(&["kill", "loop"]);
     expect_why(&hosts, 0, "loop", "only running containers");
 }
+
+#[test]
+fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
+    let hosts = cluster(2);
+    let (docker, cut_off) = (door(&hosts, 0), door(&hosts, 1));
+    let run = |name: &str| {
+        sleeper(&docker, name, "-e constraint:node==host0")
+            .ok()
+            .to_owned()
+    };
+    run("web");
+    let namesake = sleeper(&hosts.docker(0)[0], "web.host0", "").ok().to_owned();
+    until("the exact name to win", PATIENCE, || {
+        (cut_off.ok(&["inspect", "-f", "{{.Id}}", "web.host0"]) == namesake).then_some(())
+    });
+    run("job");
+    cut_off.ok(&["stop", "job"]);
+    shell(&hosts, 1, crate::CUT_FROM_STORE);
+    docker.ok(&["start", "job"]);
+    docker.ok(&["rename", "web", "kept"]);
+    run("web");
+    std::thread::scope(|scope| {
+        scope.spawn(|| cut_off.run(&["stop", "job"]).refused("has not recorded"));
+        cut_off.run(&["rm", "-f", "web"]).refused("has not recorded");
+    });
+    assert_eq!(running_on(&hosts, 0), ["kept", "web.host0"]);
+}

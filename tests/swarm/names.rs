@@ -476,3 +476,24 @@ fn a_renamed_container_stays_with_the_one_that_shares_its_volume() {
         "{drained:?}"
     );
 }
+
+#[test]
+fn neither_a_refused_container_nor_an_anonymous_volume_gets_a_twin() {
+    let mut hosts = cluster(2);
+    let (docker, other) = (door(&hosts, 0), hosts.docker(1).remove(0));
+    docker.ok(&["volume", "create", "data"]);
+    docker
+        .run(&[
+            "create",
+            "-e",
+            "constraint:node==host1",
+            "-v",
+            "data:/data",
+            "app",
+        ])
+        .refused("command");
+    assert_eq!(other.ok(&["volume", "ls", "-q"]), "");
+    let anonymous = other.ok(&["volume", "create"]);
+    hosts.process(1).kill();
+    sleeper(&docker, "db", &format!("-v {anonymous}:/data")).refused("host1 may have a volume");
+}

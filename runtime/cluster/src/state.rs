@@ -18,6 +18,7 @@ use view::View;
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for the first read of the state; an election fits in.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct ClusterStore {
@@ -71,6 +72,36 @@ impl ClusterStore {
                 "the hosts of the cluster cannot be read: {}",
                 failures.into_error().chain()
             ))),
+        }
+    }
+
+    /// Returns when the view has what a majority knows of a container now. That of a host that is cut off stands still.
+    pub(crate) async fn catch_up(&self, id: &str) {
+        let call = KeysCall::get(&keys::of("containers", id), false, false, true);
+        loop {
+            let latest = match self.writer.send(&call).await {
+                Ok(response) => response
+                    .event
+                    .node
+                    .nodes
+                    .iter()
+                    .map(|node| node.modified_index)
+                    .max(),
+                Err(failures) if missing_at(&failures).is_some() => None,
+                Err(_) => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+            };
+            let is_current =
+                |view: &View| latest.map_or(!view.containers.contains_key(id), |index| view.index >= index);
+            if self
+                .until(WRITE_TIMEOUT, |view| is_current(view).then_some(()))
+                .await
+                .is_some()
+            {
+                return;
+            }
         }
     }
 

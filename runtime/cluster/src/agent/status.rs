@@ -11,7 +11,7 @@ use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
 use super::recipe::{Changes, alias};
 
 /// What `docker update` changes.
-const UPDATED: [&str; 11] = [
+const UPDATED: [&str; 12] = [
     "RestartPolicy",
     "Memory",
     "MemorySwap",
@@ -23,6 +23,7 @@ const UPDATED: [&str; 11] = [
     "CpusetCpus",
     "CpusetMems",
     "PidsLimit",
+    "BlkioWeight",
 ];
 
 /// `networks` has the bodies that create the container's networks, by their ids.
@@ -105,7 +106,10 @@ fn health(seen: &ContainerInspect) -> Health {
 /// Whether a report has everything that `docker update`, `rm --link`, `network connect` and `disconnect` have changed of a container.
 pub(crate) fn is_reported(seen: &ContainerInspect, observed: &ContainerStatus) -> bool {
     let aliases = seen.host_config.links.iter().flatten().map(|link| alias(link));
-    observed.changes["host_config"] == pick(&json!(seen.host_config), &UPDATED)
+    let config = json!(seen.host_config);
+    // Older versions report fewer fields.
+    let reported = observed.changes["host_config"].as_object();
+    reported.is_some_and(|fields| fields.iter().all(|(name, value)| config[name] == *value))
         && observed.changes["links"]
             .as_array()
             .is_none_or(|links| links.iter().filter_map(Value::as_str).eq(aliases))
@@ -140,4 +144,22 @@ fn endpoints(seen: &ContainerInspect) -> BTreeMap<String, Value> {
         )
     });
     networks.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn updates_are_reported_as_far_as_the_host_knows_their_fields() {
+        let mut seen = ContainerInspect::default();
+        let mut status = status_of(&seen, &Request::default(), &BTreeMap::new());
+        assert!(is_reported(&seen, &status));
+        seen.host_config.blkio_weight = 300;
+        assert!(!is_reported(&seen, &status));
+        let fields = status.changes["host_config"].as_object_mut().expect("fields");
+        assert_eq!(fields.len(), UPDATED.len());
+        fields.remove("BlkioWeight");
+        assert!(is_reported(&seen, &status));
+    }
 }

@@ -65,7 +65,7 @@ pub(super) async fn create(
         image_id: &request.image.id,
         platform: ours["Platform"].as_str().unwrap_or_default(),
     };
-    let mut new_networks = Vec::new();
+    let (mut new_networks, mut new_volumes) = (Vec::new(), Vec::new());
     let created = async {
         for (id, network) in &networks {
             if agent.engines.local().network(id).await?.is_none() {
@@ -75,7 +75,10 @@ pub(super) async fn create(
                 ensure_network(agent, &agent.identity.id, id, network, keeps_subnet).await?;
             }
         }
-        for volume in request.volumes.values() {
+        for (name, volume) in &request.volumes {
+            if agent.engines.local().volume(name).await?.is_none() {
+                new_volumes.push(name);
+            }
             agent.engines.local().create_volume(volume).await?;
         }
         agent.records.add(id, container, Arc::clone(request)).await?;
@@ -89,14 +92,28 @@ pub(super) async fn create(
     };
     let created = created.await;
     if created.is_err() {
-        if agent.records.get(id).is_some() {
-            remove(agent, id).await?;
-        }
-        for network in new_networks {
-            remove_if_unused(agent, network).await;
-        }
+        undo_create(agent, id, &new_networks, &new_volumes).await?;
     }
     created
+}
+
+async fn undo_create(
+    agent: &AgentState,
+    id: &str,
+    networks: &[&String],
+    volumes: &[&String],
+) -> Result<(), ClusterError> {
+    if agent.records.get(id).is_some() {
+        remove(agent, id).await?;
+    }
+    for network in networks {
+        remove_if_unused(agent, network).await;
+    }
+    for volume in volumes {
+        // It would be a twin of the one that it was copied from. The engine keeps one that a container has taken meanwhile.
+        drop(agent.engines.local().remove_volume(volume).await);
+    }
+    Ok(())
 }
 
 async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {

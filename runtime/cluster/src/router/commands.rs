@@ -47,7 +47,13 @@ impl Router {
     /// Whether the cluster may move a host's container, as far as this host can know.
     fn is_placed(&self, host: &str, id: &str) -> bool {
         let is_recorded = host == self.identity.id && self.agent.records.get(id).is_some();
-        is_recorded || self.placed(id).is_some() && !is_stray(&self.store.snapshot(), host, id)
+        let view = self.store.snapshot();
+        if view.containers.contains_key(id) {
+            return is_recorded || !is_stray(&view, host, id);
+        }
+        // It may be newer than the view.
+        let is_unknown = view.is_ready(host) && view.listed_on(host).all(|one| one.id != id);
+        is_recorded || host != self.identity.id && is_unknown
     }
 
     /// The error for a command that `host` has carried out, and that the store has not recorded.
@@ -112,6 +118,9 @@ impl Router {
                 return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
+            timeout_at(deadline, self.store.catch_up(&id))
+                .await
+                .map_err(|_| self.unrecorded(&host, "stopped"))?;
             let is_stopped = |one: &Container| one.run_state() != RunState::Running;
             let attempt = timeout(
                 REPORT_TIMEOUT,
@@ -194,7 +203,9 @@ impl Router {
     pub(super) async fn start(self: &Arc<Self>, head: &Head, reference: &str) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        let fails_over = self.placed(&id).is_some_and(|one| one.restarts_elsewhere())
+        let fails_over = self
+            .placed(&id)
+            .map_or(host != self.identity.id, |one| one.restarts_elsewhere())
             && !bound_on(&self.store.snapshot(), &host).contains(id.as_str());
         if !fails_over || !self.is_placed(&host, &id) || head.has_body() {
             return Ok(Route::Forward(host, target));
@@ -220,6 +231,7 @@ impl Router {
         agrees: impl Fn(&ContainerInspect, &ContainerStatus) -> bool,
     ) -> Result<(), ClusterError> {
         let reported = async {
+            self.store.catch_up(id).await;
             loop {
                 let seen = self.engines.on(host).container(id).await;
                 let seen = seen.map_err(|_| self.unrecorded(host, done))?;
@@ -304,6 +316,7 @@ impl Router {
     pub(super) async fn retire(&self, id: &str, with_volumes: bool) -> bool {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {
+            self.store.catch_up(id).await;
             while let Some(removal) = retire(&self.store.snapshot(), id, with_volumes) {
                 if self.store.write(&removal).await != CommitOutcome::Applied {
                     sleep(RETRY_INTERVAL).await;

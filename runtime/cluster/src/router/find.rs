@@ -6,12 +6,14 @@ use std::time::Duration;
 use berth_scheduler::Container;
 use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::short_ids::{UNIQUE_DIGITS, is_short_id};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::encode;
+use crate::transport::tls::CONNECT_TIMEOUT;
 
 /// How many execs the router remembers the host of; beyond that all are forgotten, and looked up again.
 const MAX_EXECS: usize = 10_000;
@@ -81,17 +83,7 @@ impl Router {
         {
             return Ok((self.identity.id.clone(), id.clone()));
         }
-        let mut placed = view.containers.iter().filter(|(_, one)| one.observed().is_some());
-        let placed = placed.find(|(id, one)| {
-            let host = one.host().map_or("", |host| view.host_name(host));
-            here.as_ref() == Some(id) || fits(id, [one.name()], host, reference)
-        });
-        if let Some((id, _)) = placed
-            && let Some(host) = self.host_of(id).await
-        {
-            return Ok((host, id.clone()));
-        }
-        if let Some(found) = self.reported(reference, |_| true) {
+        if let Some(found) = self.find_in_view(&view, reference, here.as_ref()).await {
             return Ok(found);
         }
         for (host, response) in self.ask_others(&target).await {
@@ -111,6 +103,53 @@ impl Router {
             .success()
             .err()
             .unwrap_or_else(|| ClusterError::NotFound(format!("No such container: {reference}"))))
+    }
+
+    /// A container that has this very name comes before `NAME.HOST` and ids. `here` is the id of a replaced copy on this host.
+    async fn find_in_view(
+        &self,
+        view: &View,
+        reference: &str,
+        here: Option<&String>,
+    ) -> Option<(String, String)> {
+        for needs_name in [true, false] {
+            let is_allowed =
+                |name: &str| !needs_name || name.trim_start_matches('/') == reference.trim_start_matches('/');
+            let placed = view.containers.iter().find(|(id, one)| {
+                let host = one.host().map_or("", |host| view.host_name(host));
+                one.observed().is_some()
+                    && is_allowed(one.name())
+                    && (here == Some(id) || fits(id, [one.name()], host, reference))
+            });
+            if let Some((id, _)) = placed
+                && let Some(host) = self.host_of(id).await
+                && !self.was_renamed(view, (&host, id), reference).await
+            {
+                return Some((host, id.clone()));
+            }
+            if let Some((host, id)) =
+                self.reported(reference, |one| one.names.iter().any(|name| is_allowed(name)))
+                && !self.was_renamed(view, (&host, &id), reference).await
+            {
+                return Some((host, id));
+            }
+        }
+        None
+    }
+
+    /// Whether the engine says that a reference no longer means a container. The view may be out of date.
+    async fn was_renamed(&self, view: &View, (host, id): (&str, &str), reference: &str) -> bool {
+        if id == reference || !view.is_ready(host) {
+            return false;
+        }
+        let seen = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(id)).await;
+        let stored_host = view.containers.get(id).and_then(Container::host).unwrap_or(host);
+        let is_meant = |name: &str| {
+            [host, stored_host]
+                .iter()
+                .any(|host| fits(id, [name], view.host_name(host), reference))
+        };
+        matches!(seen, Ok(Ok(Some(seen))) if !is_meant(&seen.name))
     }
 
     /// The host that has one of the cluster's containers, after a short wait for one that moves.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::head::Head;
 use super::pins::{Holders, add};
 use super::{Route, Router};
-use crate::agent::documents::{COMPOSE_PROJECT, MAX_LISTED, is_volume_reported, pick};
+use crate::agent::documents::{COMPOSE_PROJECT, MAX_LISTED, is_anonymous, is_volume_reported, pick};
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
@@ -91,7 +91,8 @@ impl Router {
                 .status
                 .get(host)
                 .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
-            (is_cut || view.restored.contains_key(host)) && view.hosts.contains_key(host)
+            (is_cut || is_anonymous(name) || view.restored.contains_key(host))
+                && view.hosts.contains_key(host)
         };
         let is_asked = |host: &str| {
             host != self.identity.id && (view.is_lost(host) || is_unknown(host)) && !silent.contains_key(host)
@@ -110,8 +111,8 @@ impl Router {
         *self.silent_hosts.lock().unwrap_or_else(PoisonError::into_inner) = silent;
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
-                "{host} may have a volume {name}: it is silent, and the store was restored or the host has {MAX_LISTED} volumes \
-                 or more. If that host is gone for good: berth hosts rm {host}"
+                "{host} may have a volume {name}: it is silent, and the store was restored, the volume is anonymous, or the host has \
+                 {MAX_LISTED} volumes or more. If that host is gone for good: berth hosts rm {host}"
             ))),
             _ => Ok(holders),
         }
