@@ -155,6 +155,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 };
                 if busy.len() < AT_ONCE && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
+                    warn_if_missing(&agent, &id, &container);
                     // After a partition the view catches up through placements that are long outdated.
                     let task = if step == Step::Start && !agent.fencing.is_certain(&view) {
                         working.spawn(postpone())
@@ -193,10 +194,7 @@ async fn carry_out(agent: Arc<AgentState>, id: String, container: Container, ste
         ..Outcome::default()
     };
     let done = match step {
-        Step::Write(transaction) => {
-            warn_if_missing(&agent, &id, &container);
-            return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await;
-        }
+        Step::Write(transaction) => return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await,
         Step::Release(transaction) => return write(&agent, &id, &transaction, true).await,
         Step::Confirm(transaction) => return confirm(&agent, &transaction).await,
         Step::Prefetch(image) => {
