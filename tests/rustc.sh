@@ -16,6 +16,18 @@ case $line in
 *) set -- "$@" -C codegen-units=1 ;;
 esac
 
+# Inlining small functions and allocating registers gives most of the speed of level 1, for a fifth of its extra time. It needs
+# the single unit. LLVM's options are not stable, so they are tried first.
+light="-C opt-level=0 -C passes=cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce
+    -C llvm-args=-inline-threshold=25 -C llvm-args=-inlinehint-threshold=60 -C llvm-args=-optimize-regalloc"
+# shellcheck disable=SC2086 # Several arguments.
+case $line in
+*" incremental="*) ;;
+*" --crate-name berth_"*" --crate-type lib "*)
+    "$rustc" - --crate-type lib --emit asm -o - $light </dev/null >/dev/null 2>&1 && set -- "$@" $light
+    ;;
+esac
+
 # A panic aborts the binary, as in a release. Without code for unwinding, LLVM needs half the time.
 case $line in *" --crate-name berth "*" --crate-type bin "*) set -- "$@" -C panic=abort ;; esac
 

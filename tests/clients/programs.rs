@@ -64,7 +64,11 @@ pub(crate) fn clean(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Comman
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
         .env("LC_ALL", "C.UTF-8")
         .env("HOME", home)
-        .envs(std::env::vars().filter(|(name, _)| name == "GOGC" || name == "GOMAXPROCS"))
+        .envs(
+            std::env::vars().filter(|(name, _)| {
+                ["GOGC", "GOMAXPROCS", "SETUPTOOLS_USE_DISTUTILS"].contains(&name.as_str())
+            }),
+        )
         .current_dir(home)
         .stdin(std::process::Stdio::null());
     command

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_harness::{Cluster, Response, Scratch, request_within, until};
+use berth_harness::{Cluster, Connection, Response, Scratch, request_within, until};
 
 use crate::workload::put;
 use crate::{QUICK, berth};
@@ -17,15 +17,16 @@ const WRITERS: u64 = 8;
 /// Entries of the log: writes of a key, or attempts that change nothing and so are no events.
 fn fill(cluster: &Cluster, at: usize, effective: bool) {
     let target = if effective {
-        "/v2/keys/many"
+        "/v2/keys/many?value=x"
     } else {
-        "/v2/keys/watched?prevValue=never"
+        "/v2/keys/watched?prevValue=never&value=x"
     };
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
             scope.spawn(|| {
+                let mut connection = Connection::open(cluster.client(at));
                 for _ in 0..MISSED / WRITERS {
-                    let answer = cluster.ask(at, "PUT", target, "value=x").unwrap();
+                    let answer = connection.request("PUT", target);
                     assert!(answer.status < 500, "{}", answer.text());
                 }
             });

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Response, Scratch, request_within, rounds, until};
+use berth_harness::{Cluster, Connection, Response, Scratch, request_within, rounds, until};
 
 use crate::berth;
 use crate::nemesis::wished;
@@ -54,11 +54,13 @@ pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
             scope.spawn(|| {
+                let mut connection = Connection::open(cluster.client(at));
                 // Not by `until`, which would rest twice as long as it writes.
                 while saved(cluster, at) < wanted {
                     assert!(begun.elapsed() < INSTALLED, "too few images were saved");
                     for _ in 0..100 {
-                        put(cluster, at, "/v2/keys/large/0?prevIndex=1", "value=x");
+                        let response = connection.request("PUT", "/v2/keys/large/0?prevIndex=1&value=x");
+                        assert!(response.status < 500, "{}", response.text());
                     }
                 }
             });

@@ -264,11 +264,7 @@ fn a_second_engine_takes_nothing_from_the_first() {
         return;
     }
     let mut bench = Bench::new();
-    let pid = |bench: &Bench| {
-        bench
-            .docker
-            .ok(&["inspect", "--format", "{{.State.Pid}}", "stays"])
-    };
+    let pid = |bench: &Bench| bench.docker.inspect("stays", "/State/Pid");
     bench
         .docker
         .ok(&["run", "-d", "--name", "stays", "app", "sleep", "1000"]);

@@ -17,7 +17,7 @@ fn call(program: &str, words: &[&str]) {
 }
 
 fn pid(bench: &Bench, name: &str) -> String {
-    bench.docker.ok(&["inspect", "--format", "{{.State.Pid}}", name])
+    bench.docker.inspect(name, "/State/Pid")
 }
 
 /// The bridges of an engine: its own, and those of its other networks.

@@ -219,9 +219,7 @@ pub(crate) fn no_cgroup(bench: &Bench, id: &str) {
 
 /// The keeper of an engine: the process that the containers are children of.
 pub(crate) fn keeper_of(bench: &Bench, container: &str) -> Pid {
-    let pid = bench
-        .docker
-        .ok(&["inspect", "--format", "{{.State.Pid}}", container]);
+    let pid = bench.docker.inspect(container, "/State/Pid");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let parent = status
         .lines()
@@ -384,7 +382,7 @@ fn without_its_keeper_containers_end_and_the_engine_goes_on() {
             "1000",
         ]);
     }
-    let pid = docker.ok(&["inspect", "--format", "{{.State.Pid}}", "plain"]);
+    let pid = docker.inspect("plain", "/State/Pid");
     let first = keeper_of(&bench, "plain");
     kill(first, Signal::SIGKILL).unwrap();
     // Nobody saw how it ended.

@@ -134,8 +134,7 @@ impl Bench {
 
     /// The address of a running container.
     fn address(&self, name: &str) -> String {
-        self.docker
-            .ok(&["inspect", "--format", "{{.NetworkSettings.IPAddress}}", name])
+        self.docker.inspect(name, "/NetworkSettings/IPAddress")
     }
 
     /// Where the running engine keeps everything.

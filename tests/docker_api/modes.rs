@@ -193,7 +193,7 @@ fn processes_of_containers_with_users_can_be_joined() {
     docker.ok(&[&line[..], &WITH_ONE, &["app", "sleep", "77"]].concat());
     let seen = docker.ok(&["exec", "two", "ps"]);
     assert!(seen.contains("sleep 1234") && seen.contains("sleep 77"), "{seen}");
-    let pid = docker.ok(&["inspect", "-f", "{{.State.Pid}}", "two"]);
+    let pid = docker.inspect("two", "/State/Pid");
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     assert!(
         status.contains("Uid:\t1000000\t1000000\t1000000\t1000000"),

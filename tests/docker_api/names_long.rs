@@ -94,7 +94,7 @@ fn name_server(address: &str) {
 
 /// Runs `work` in the network of a container.
 fn inside<T: Send>(bench: &Bench, name: &str, work: impl FnOnce() -> T + Send) -> T {
-    let pid = bench.docker.ok(&["inspect", "-f", "{{.State.Pid}}", name]);
+    let pid = bench.docker.inspect(name, "/State/Pid");
     thread::scope(|scope| {
         let worker = scope.spawn(|| {
             let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).unwrap();

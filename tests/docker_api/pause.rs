@@ -28,7 +28,7 @@ fn state(bench: &Bench, name: &str) -> String {
 
 /// CPU time of a container's first process: two looks at it tell whether it runs. It is on the host's side.
 fn ticks(bench: &Bench, name: &str) -> u64 {
-    let pid = bench.docker.ok(&["inspect", "--format", "{{.State.Pid}}", name]);
+    let pid = bench.docker.inspect(name, "/State/Pid");
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()

@@ -148,7 +148,7 @@ impl Stranger<'_> {
 }
 
 fn pid_of(bench: &Bench, name: &str) -> u32 {
-    let pid = bench.docker.ok(&["inspect", "--format", "{{.State.Pid}}", name]);
+    let pid = bench.docker.inspect(name, "/State/Pid");
     pid.parse().unwrap()
 }
 

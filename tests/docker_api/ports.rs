@@ -69,7 +69,7 @@ fn every_form_is_reached_from_the_host() {
 
 /// A socket in the network of a container: no applet of the test image listens to datagrams.
 pub(crate) fn socket_inside(bench: &Bench, name: &str, port: u16) -> UdpSocket {
-    let pid = bench.docker.ok(&["inspect", "-f", "{{.State.Pid}}", name]);
+    let pid = bench.docker.inspect(name, "/State/Pid");
     std::thread::scope(|scope| {
         let inside = scope.spawn(|| {
             let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).unwrap();

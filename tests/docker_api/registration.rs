@@ -298,7 +298,7 @@ fn a_restart_changes_the_key_in_place() {
         let (before, address) = (index(&store), bench.address("web"));
         if by_policy {
             // Whatever ends it but a wish of ours.
-            let pid = docker.ok(&["inspect", "-f", "{{.State.Pid}}", "web"]);
+            let pid = docker.inspect("web", "/State/Pid");
             kill(Pid::from_raw(pid.parse().unwrap()), Signal::SIGKILL).unwrap();
         } else {
             docker.ok(&["restart", "-t", "0", "web"]);

@@ -14,9 +14,13 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Runs another program; its last words are its answer.
 fn other(program: &str, arguments: &[&str]) -> String {
-    run(Command::new(program).args(arguments), PATIENCE)
-        .ok()
-        .to_owned()
+    // As root, skopeo would keep a cache in /var/lib/containers, which all runs share.
+    let home = berth_harness::Scratch::new();
+    let mut command = Command::new(program);
+    command
+        .env("_CONTAINERS_ROOTLESS_UID", "1")
+        .env("XDG_DATA_HOME", home.path());
+    run(command.args(arguments), PATIENCE).ok().to_owned()
 }
 
 fn text(path: &Path) -> String {

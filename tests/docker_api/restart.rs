@@ -115,7 +115,7 @@ fn a_failed_start_is_tried_again_and_says_why() {
     );
     std::fs::rename(&there, &away).unwrap();
     for name in ["always", "no"] {
-        let pid = docker.ok(&["inspect", "--format", "{{.State.Pid}}", name]);
+        let pid = docker.inspect(name, "/State/Pid");
         let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     }
@@ -160,9 +160,7 @@ fn policies_hold_when_the_engine_starts() {
     }
     bench.docker.ok(&["stop", "-t", "0", "stopped"]);
     bench.docker.ok(&["stop", "-t", "0", "always"]);
-    let pid = bench
-        .docker
-        .ok(&["inspect", "--format", "{{.State.Pid}}", "unless"]);
+    let pid = bench.docker.inspect("unless", "/State/Pid");
     bench.engine.kill();
     // It ends while nobody looks.
     let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());

@@ -147,7 +147,7 @@ fn what_a_container_runs() {
         let titles: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
         assert_eq!(titles, ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]);
         let first: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
-        let pid = docker.ok(&["inspect", "--format", "{{.State.Pid}}", "box"]);
+        let pid = docker.inspect("box", "/State/Pid");
         assert_eq!((first[0], first[1], first[5]), ("12345", pid.as_str(), "?"));
         assert!(
             shown.contains("sleep 999") && shown.contains("sleep 1000"),

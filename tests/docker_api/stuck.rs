@@ -49,10 +49,10 @@ fn a_container_whose_storage_hangs_does_not_hang_its_clients() {
     assert!(begun.elapsed() < IN_TIME, "{:?}", begun.elapsed());
     let state = |name: &str| docker.ok(&["inspect", "--format", "{{.State.Status}}", name]);
     assert_eq!(state("stops"), "running");
-    let before = docker.ok(&["inspect", "--format", "{{.State.Pid}}", "returns"]);
+    let before = docker.inspect("returns", "/State/Pid");
     disk.go_on();
     until("both wishes to come true", PATIENCE, || {
-        let now = docker.ok(&["inspect", "--format", "{{.State.Pid}}", "returns"]);
+        let now = docker.inspect("returns", "/State/Pid");
         (state("stops") == "exited" && state("returns") == "running" && now != before).then_some(())
     });
     docker.ok(&["rm", "-f", "stops", "returns"]);

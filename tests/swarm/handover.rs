@@ -217,7 +217,7 @@ fn a_job_that_ended_while_berth_was_stopped_stays_on_its_drained_host() {
     until("its trap", PATIENCE, || {
         (docker.ok(&["logs", "job"]) == "ready").then_some(())
     });
-    let pid = docker.ok(&["inspect", "-f", "{{.State.Pid}}", "job"]);
+    let pid = docker.inspect("job", "/State/Pid");
     assert!(hosts.process(1).stop().success());
     kill(Pid::from_raw(pid.parse().unwrap()), Signal::SIGUSR1).unwrap();
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);

@@ -16,7 +16,7 @@ fn run_on(hosts: &Hosts, at: u8, name: &str) -> String {
 }
 
 fn pid(hosts: &Hosts, at: u8, name: &str) -> String {
-    hosts.docker(at)[0].ok(&["inspect", "-f", "{{.State.Pid}}", name])
+    hosts.docker(at)[0].inspect(name, "/State/Pid")
 }
 
 /// Waits until the gateway lists so many hosts, all of them ready.

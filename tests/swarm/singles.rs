@@ -10,7 +10,7 @@ use crate::{PATIENCE, berth, door, expect_voters, expect_why, running_on, sleepe
 const SINGLE: &str = "--label berth.single=true --restart always";
 
 fn pid(docker: &DockerCli, name: &str) -> String {
-    docker.ok(&["inspect", "-f", "{{.State.Pid}}", name])
+    docker.inspect(name, "/State/Pid")
 }
 
 fn lives(pid: &str) -> bool {

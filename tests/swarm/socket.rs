@@ -111,7 +111,7 @@ fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
         shared.display()
     );
     sleeper(&hosts.docker(0)[0], "traefik", &flags).ok();
-    let pid = hosts.docker(0)[0].ok(&["inspect", "-f", "{{.State.Pid}}", "traefik"]);
+    let pid = hosts.docker(0)[0].inspect("traefik", "/State/Pid");
     for _ in 0..2 {
         assert!(hosts.process(0).stop().success());
         hosts.begin(0, "host0");

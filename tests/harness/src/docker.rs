@@ -39,6 +39,22 @@ impl DockerCli {
         command
     }
 
+    /// A field of a container, by its JSON pointer. For a test's own needs: it starts no client.
+    ///
+    /// # Panics
+    /// When there is no such container or field.
+    pub fn inspect(&self, container: &str, pointer: &str) -> String {
+        let socket = Path::new(self.host.trim_start_matches("unix://"));
+        let target = format!("/containers/{container}/json");
+        let document = crate::request_unix(socket, "GET", &target, &[], b"")
+            .unwrap()
+            .json();
+        let value = document
+            .pointer(pointer)
+            .unwrap_or_else(|| panic!("no {pointer} in {document}"));
+        value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    }
+
     /// Runs a command line to its end.
     pub fn run(&self, arguments: &[&str]) -> Finished {
         run(&mut self.command(arguments), PATIENCE)

@@ -187,12 +187,7 @@ impl Hosts {
     pub fn power_off(&mut self, at: u8) {
         let docker = self.docker(at).remove(0);
         let ids = docker.ok(&["ps", "-q"]);
-        let inspect = |id| {
-            docker
-                .ok(&["inspect", "-f", "{{.State.Pid}}", id])
-                .parse::<i32>()
-                .unwrap()
-        };
+        let inspect = |id| docker.inspect(id, "/State/Pid").parse::<i32>().unwrap();
         let pids: Vec<i32> = ids.lines().map(inspect).filter(|pid| *pid > 0).collect();
         self.lan.isolate(at);
         self.process(at).kill();

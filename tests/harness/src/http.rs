@@ -187,6 +187,34 @@ pub fn request_unix_within(
     exchange(socket, method, target, headers, body)
 }
 
+/// A connection for many requests. One for each would double their cost.
+#[derive(Debug)]
+pub struct Connection(TcpStream);
+
+impl Connection {
+    /// # Panics
+    /// When it is refused.
+    #[must_use]
+    pub fn open(address: SocketAddr) -> Self {
+        let socket = TcpStream::connect_timeout(&address, PATIENCE).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self(socket)
+    }
+
+    /// Sends a request without a body.
+    ///
+    /// # Panics
+    /// When there is no response.
+    pub fn request(&mut self, method: &str, target: &str) -> Response {
+        self.0
+            .write_all(
+                format!("{method} {target} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n").as_bytes(),
+            )
+            .unwrap();
+        read_response(&self.0, method).unwrap()
+    }
+}
+
 fn exchange(
     mut socket: impl Read + Write,
     method: &str,
@@ -208,6 +236,10 @@ fn exchange(
     socket.write_all(text.as_bytes())?;
     // A server that refuses a large body may close before all of it is sent; its answer is still there to read.
     let _ = socket.write_all(body);
+    read_response(socket, method)
+}
+
+fn read_response(socket: impl Read, method: &str) -> std::io::Result<Response> {
     let mut reader = BufReader::new(socket);
     let mut response = read_head(&mut reader)?;
     let empty = method == "HEAD" || response.status == 204 || response.status == 304;

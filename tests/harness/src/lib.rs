@@ -32,7 +32,7 @@ pub use docker::{DockerCli, clients};
 pub use dockerd::{Dockerd, own_network, unmount_below};
 pub use etcd::{Etcd, EtcdCluster};
 pub use hosts::Hosts;
-pub use http::{Response, Stream, request, request_unix, request_unix_within, request_within};
+pub use http::{Connection, Response, Stream, request, request_unix, request_unix_within, request_within};
 pub use lan::Lan;
 pub use leftovers::Leftovers;
 pub use peers::{peer, peer_client, peer_version, take_peers_from};

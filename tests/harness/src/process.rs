@@ -3,12 +3,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-use crate::wait::until;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{PidfdFlags, pidfd_open};
 
 /// How long a process may take to end after SIGTERM before the test fails it.
 const LONGEST_STOP: Duration = Duration::from_secs(30);
@@ -69,17 +69,12 @@ impl Process {
     /// # Panics
     /// When it does not end within `limit`; with its output.
     pub fn wait(&mut self, limit: Duration) -> ExitStatus {
-        let deadline = Instant::now() + limit;
-        let output = self.output.clone();
-        until("the end of a process", limit + Duration::from_secs(1), || {
-            let status = self.child.try_wait().unwrap();
-            assert!(
-                status.is_some() || Instant::now() < deadline,
-                "process did not end; its output:\n{}",
-                std::fs::read_to_string(&output).unwrap_or_default()
-            );
-            status
-        })
+        assert!(
+            self.ended().is_some() || ends_within(&self.child, limit),
+            "process did not end; its output:\n{}",
+            self.output()
+        );
+        self.child.wait().unwrap()
     }
 
     /// SIGTERM, then wait.
@@ -161,25 +156,28 @@ pub fn run(command: &mut Command, limit: Duration) -> Finished {
         .stderr(File::create(&err).unwrap())
         .spawn()
         .unwrap_or_else(|error| panic!("could not start {command:?}: {error}"));
-    let deadline = Instant::now() + limit;
     let read = |path: &Path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
-    let status = until("a command's end", limit + Duration::from_secs(1), || {
-        let status = child.try_wait().unwrap();
-        if status.is_none() && Instant::now() > deadline {
-            let _ = child.kill();
-            let _ = child.wait();
-            panic!(
-                "{command:?} took longer than {limit:?}:\n{}{}",
-                read(&out),
-                read(&err)
-            );
-        }
-        status
-    });
+    if !ends_within(&child, limit) {
+        let _ = child.kill();
+        let _ = child.wait();
+        panic!(
+            "{command:?} took longer than {limit:?}:\n{}{}",
+            read(&out),
+            read(&err)
+        );
+    }
+    let status = child.wait().unwrap();
     let signal = std::os::unix::process::ExitStatusExt::signal(&status).map(|signal| 128 + signal);
     Finished {
         code: status.code().or(signal).unwrap_or(-1),
         stdout: read(&out),
         stderr: read(&err),
     }
+}
+
+/// Waits for the end of a child whose status was not collected yet.
+fn ends_within(child: &Child, limit: Duration) -> bool {
+    let process = pidfd_open(rustix::process::Pid::from_child(child), PidfdFlags::empty()).unwrap();
+    let limit = limit.try_into().unwrap();
+    rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&limit))).unwrap() > 0
 }

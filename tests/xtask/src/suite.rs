@@ -9,10 +9,11 @@ mod runner;
 mod sandbox;
 mod schedule;
 
-use std::fs;
+use std::ffi::OsString;
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
+use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
 
@@ -59,11 +60,12 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     fs::create_dir_all(&logs).with_context(|| format!("cannot make {}", logs.display()))?;
 
     let binary = target.join(PROFILE).join("berth");
-    rewrite(&binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
+    rewrite(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
     let sealed = sandbox::sealed_copy(&binary)?;
     let shared = runner::Shared {
         sealed_copy: format!("/proc/{}/fd/{}", std::process::id(), sealed.as_raw_fd()),
         cache: logs.join("cache"),
+        path: path_with_docker(&logs.join("bin"))?,
         logs: logs.clone(),
     };
     fs::create_dir(&shared.cache)?;
@@ -86,11 +88,27 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
 
 /// The linker writes through a mapping, which leaves single pages in the cache. Written in one piece, the binary starts in three
 /// quarters of the time.
-fn rewrite(binary: &Path) -> std::io::Result<()> {
-    let copy = binary.with_extension("new");
+fn rewrite(binary: &Path, to: &Path) -> std::io::Result<()> {
+    let copy = to.with_extension("new");
     fs::write(&copy, fs::read(binary)?)?;
     fs::set_permissions(&copy, fs::metadata(binary)?.permissions())?;
-    fs::rename(copy, binary)
+    fs::rename(copy, to)
+}
+
+/// `PATH` with such a copy of its docker client first, which a run starts thousands of times.
+fn path_with_docker(folder: &Path) -> anyhow::Result<OsString> {
+    let mut folders: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+    let docker = folders
+        .iter()
+        .map(|folder| folder.join("docker"))
+        .find(|path| path.exists());
+    // A link may lead to a launcher that depends on its place.
+    if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
+        fs::create_dir(folder)?;
+        rewrite(&docker, &folder.join("docker"))?;
+        folders.insert(0, folder.to_owned());
+    }
+    Ok(env::join_paths(folders)?)
 }
 
 /// The selected tests, after the setup steps of their programs.

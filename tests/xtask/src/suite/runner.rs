@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -34,6 +34,8 @@ const HIDDEN_SETTINGS: [(&str, &str); 3] = [
 ];
 /// Each engine that lists its images copies and hashes the binary for the built-in image, or else this.
 const SMALL_PROGRAM: &str = "/bin/busybox";
+/// Later versions of Python have only that of setuptools.
+const DISTUTILS: &str = "/usr/lib/python3.11/distutils/spawn.py";
 /// A third of the usual share. With less, a heavy test could reach the timeout on a busy machine.
 const HEAVY_NICENESS: i32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,6 +46,8 @@ pub(super) struct Shared {
     pub(super) logs: PathBuf,
     /// A folder for results that hold for the whole run.
     pub(super) cache: PathBuf,
+    /// The value of `PATH`.
+    pub(super) path: std::ffi::OsString,
     /// The path of [`sandbox::sealed_copy`].
     pub(super) sealed_copy: String,
 }
@@ -124,7 +128,9 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
         .join(format!("{}.log", name.replace("::", ".").replace('/', ".")));
     let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = test.command();
-    command.env("BERTH_TEST_CACHE", &shared.cache);
+    command
+        .env("BERTH_TEST_CACHE", &shared.cache)
+        .env("PATH", &shared.path);
     if !schedule::is_in("built-in image", test) && !crate::is_full_run() {
         command.env("BERTH_TEST_BUILTIN_PROGRAM", SMALL_PROGRAM);
     }
@@ -137,6 +143,10 @@ fn start(test: &Test, group: Group, shared: &Shared) -> anyhow::Result<(Pid, Run
             .env("TMPDIR", sandbox::MEMORY_DIRECTORY);
         // Go's programs spend a seventh of a short run on the collector and on idle threads.
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
+        // docker-compose spends a third of its start on importing setuptools.
+        if Path::new(DISTUTILS).exists() {
+            command.env("SETUPTOOLS_USE_DISTUTILS", "stdlib");
+        }
     }
     command.stdout(output.try_clone()?).stderr(output);
     let child = if schedule::is_in("pure", test) {

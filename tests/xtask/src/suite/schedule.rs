@@ -26,6 +26,8 @@ pub(super) enum Group {
     Heavy,
     /// Its members lose their leader when they get no processor in time, so it never runs beside a heavy test.
     Election,
+    /// One of its processes spins until it ends, so each test beside it makes it cost more.
+    Alone,
 }
 
 /// The prefixes of full names below each `[section]`, with their line numbers.
@@ -79,6 +81,7 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn new(tests: Vec<Test>, processors: usize) -> Self {
         let groups = [
+            ("alone", Group::Alone),
             ("heavy", Group::Heavy),
             ("election", Group::Election),
             ("waiting", Group::Waiting),
@@ -105,6 +108,9 @@ impl Queue {
     /// The test to start now, given the groups and ages of those that run, and the machine's load.
     pub(super) fn next(&mut self, running: &[(Group, Duration)], load: f32) -> Option<(Test, Group)> {
         let count = |wanted: Group| running.iter().filter(|(group, _)| *group == wanted).count();
+        if count(Group::Alone) > 0 {
+            return None;
+        }
         let (heavy, election) = (count(Group::Heavy), count(Group::Election));
         let young = running.iter().filter(|(_, age)| *age < WARM_UP).count();
         // Heavy tests yield to the others.
@@ -123,6 +129,7 @@ impl Queue {
             .rposition(|(_, group)| has_gaps && *group == Group::Waiting);
         let next = self.tests.iter().rposition(|(_, group)| match group {
             Group::Waiting => true,
+            Group::Alone => running.is_empty(),
             Group::Heavy => election == 0 && heavy < self.processors,
             Group::Election => heavy == 0,
         })?;
@@ -178,6 +185,11 @@ mod tests {
             next(&[Group::Election, Group::Waiting, Group::Waiting]),
             Some(Group::Election)
         );
+    }
+
+    #[test]
+    fn nothing_starts_beside_a_test_that_runs_alone() {
+        assert_eq!(next(&mut queue(&["cli"]), &[Group::Alone], 0.0), None);
     }
 
     #[test]
