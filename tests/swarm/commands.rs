@@ -335,8 +335,11 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
         (cut_off.ok(&["inspect", "-f", "{{.Id}}", "web.host0"]) == namesake).then_some(())
     });
     run("job");
+    run("again");
     cut_off.ok(&["stop", "job"]);
     shell(&hosts, 1, crate::CUT_FROM_STORE);
+    docker.ok(&["rm", "-f", "again"]);
+    assert_eq!(run("again"), cut_off.inspect("again", "/Id"));
     docker.ok(&["start", "job"]);
     docker.ok(&["rename", "web", "kept"]);
     run("web");
@@ -344,5 +347,5 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
         scope.spawn(|| cut_off.run(&["stop", "job"]).refused("has not recorded"));
         cut_off.run(&["rm", "-f", "web"]).refused("has not recorded");
     });
-    assert_eq!(running_on(&hosts, 0), ["kept", "web.host0"]);
+    assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
 }

@@ -33,6 +33,14 @@ fn respond(response: &BufferedResponse) -> Route {
     Route::Respond(response.status, response.document().unwrap_or_default())
 }
 
+/// The error for a container that is not where the view has it, while the store does not respond.
+fn not_located() -> ClusterError {
+    ClusterError::unavailable(
+        "the container is no longer on its last known host, and the cluster's store has not recorded this command. Repeat it when \
+         berth hosts shows the hosts as ready. A host's own socket works without the store",
+    )
+}
+
 /// Whether a `kill` request ends its container for certain. Other signals are only delivered.
 pub(super) fn is_sigkill(head: &Head) -> bool {
     let signal = head.parameter("signal").unwrap_or_default().to_ascii_uppercase();
@@ -52,7 +60,7 @@ impl Router {
             return is_recorded || !is_stray(&view, host, id);
         }
         // It may be newer than the view.
-        let is_unknown = view.is_ready(host) && view.listed_on(host).all(|one| one.id != id);
+        let is_unknown = view.listed_on(host).all(|one| one.id != id);
         is_recorded || host != self.identity.id && is_unknown
     }
 
@@ -118,9 +126,13 @@ impl Router {
                 return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
-            timeout_at(deadline, self.store.catch_up(&id))
-                .await
-                .map_err(|_| self.unrecorded(&host, "stopped"))?;
+            if timeout_at(deadline, self.store.catch_up(&id)).await.is_err() {
+                return Err(if has_left && !status.is_success() {
+                    not_located()
+                } else {
+                    self.unrecorded(&host, "stopped")
+                });
+            }
             let is_stopped = |one: &Container| one.run_state() != RunState::Running;
             let attempt = timeout(
                 REPORT_TIMEOUT,
@@ -265,7 +277,8 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let view = self.store.snapshot();
-        let is_silent = host != self.identity.id && !view.is_ready(&host);
+        let is_silent =
+            host != self.identity.id && !view.is_ready(&host) && view.containers.contains_key(&id);
         let is_moving = self
             .placed(&id)
             .is_some_and(|one| one.state() != ContainerState::Settled);
@@ -306,7 +319,11 @@ impl Router {
                 |view: &crate::state::view::View| (!view.containers.contains_key(&id)).then_some(());
             self.store.until(REPORT_TIMEOUT, is_gone).await;
             if !self.retire(&id, head.flag("v")).await {
-                return Err(self.unrecorded(&host, "removed"));
+                return Err(if response.status.is_success() {
+                    self.unrecorded(&host, "removed")
+                } else {
+                    not_located()
+                });
             }
         }
         Ok(respond(&response))

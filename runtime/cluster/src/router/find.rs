@@ -40,6 +40,16 @@ pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
         && view.is_ready(host)
 }
 
+/// What an engine says about a container that the view has under a name. The view may be out of date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Checked {
+    /// It agrees, or does not respond.
+    Accepted,
+    Renamed,
+    /// A successor may have the name.
+    Missing,
+}
+
 impl Router {
     /// The host of a container, and its id.
     pub(super) async fn find_container(
@@ -83,18 +93,25 @@ impl Router {
         {
             return Ok((self.identity.id.clone(), id.clone()));
         }
-        if let Some(found) = self.find_in_view(&view, reference, here.as_ref()).await {
-            return Ok(found);
-        }
+        let missing = match self.find_in_view(&view, reference, here.as_ref()).await {
+            Some((found, Checked::Missing)) => Some(found),
+            Some((found, _)) => return Ok(found),
+            None => None,
+        };
         for (host, response) in self.ask_others(&target).await {
             if let Some(id) = response
                 .ok()
                 .as_ref()
                 .and_then(id_of)
                 .filter(|id| view.eviction(&host.id, id).is_none())
+                .filter(|id| missing.as_ref().is_none_or(|(_, old)| old != id))
             {
                 return Ok((host.id.clone(), id));
             }
+        }
+        // It may not be created yet, or its removal not recorded.
+        if let Some(found) = missing {
+            return Ok(found);
         }
         // Without the list of hosts, none of the others was asked.
         self.store.require_synced()?;
@@ -111,7 +128,7 @@ impl Router {
         view: &View,
         reference: &str,
         here: Option<&String>,
-    ) -> Option<(String, String)> {
+    ) -> Option<((String, String), Checked)> {
         for needs_name in [true, false] {
             let is_allowed =
                 |name: &str| !needs_name || name.trim_start_matches('/') == reference.trim_start_matches('/');
@@ -123,24 +140,25 @@ impl Router {
             });
             if let Some((id, _)) = placed
                 && let Some(host) = self.host_of(id).await
-                && !self.was_renamed(view, (&host, id), reference).await
+                && let checked @ (Checked::Accepted | Checked::Missing) =
+                    self.check(view, (&host, id), reference).await
             {
-                return Some((host, id.clone()));
+                return Some(((host, id.clone()), checked));
             }
             if let Some((host, id)) =
                 self.reported(reference, |one| one.names.iter().any(|name| is_allowed(name)))
-                && !self.was_renamed(view, (&host, &id), reference).await
+                && let checked @ (Checked::Accepted | Checked::Missing) =
+                    self.check(view, (&host, &id), reference).await
             {
-                return Some((host, id));
+                return Some(((host, id), checked));
             }
         }
         None
     }
 
-    /// Whether the engine says that a reference no longer means a container. The view may be out of date.
-    async fn was_renamed(&self, view: &View, (host, id): (&str, &str), reference: &str) -> bool {
+    async fn check(&self, view: &View, (host, id): (&str, &str), reference: &str) -> Checked {
         if id == reference || !view.is_ready(host) {
-            return false;
+            return Checked::Accepted;
         }
         let seen = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(id)).await;
         let stored_host = view.containers.get(id).and_then(Container::host).unwrap_or(host);
@@ -149,7 +167,12 @@ impl Router {
                 .iter()
                 .any(|host| fits(id, [name], view.host_name(host), reference))
         };
-        matches!(seen, Ok(Ok(Some(seen))) if !is_meant(&seen.name))
+        match seen {
+            Ok(Ok(Some(seen))) if !is_meant(&seen.name) => Checked::Renamed,
+            // One that moves keeps its name, though a host's own socket may have a namesake.
+            Ok(Ok(None)) if view.containers.get(id).is_none_or(Container::is_settled) => Checked::Missing,
+            _ => Checked::Accepted,
+        }
     }
 
     /// The host that has one of the cluster's containers, after a short wait for one that moves.
