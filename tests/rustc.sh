@@ -16,10 +16,17 @@ case $line in
 *) set -- "$@" -C codegen-units=1 ;;
 esac
 
-# Inlining small functions and allocating registers gives most of the speed of level 1, for a fifth of its extra time. It needs
-# the single unit. LLVM's options are not stable, so they are tried first.
-light="-C opt-level=0 -C passes=cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce
+# For libraries, inlining small functions and allocating registers gives much of the speed of level 1 for a fifth of its extra
+# time. It needs the single unit. They drop their code for unwinding, which a release lacks too. LLVM's options are not stable,
+# so they are tried first.
+passes="function(lower-invoke,unreachableblockelim),globaldce,cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce"
+light="-C opt-level=0 -C passes=$passes
     -C llvm-args=-inline-threshold=25 -C llvm-args=-inlinehint-threshold=60 -C llvm-args=-optimize-regalloc"
+case ${CARGO_PKG_NAME:-} in
+berth-checker | berth-mvcc | berth-replica | berth-sim | berth-store) light= ;; # The simulator repays level 1.
+berth-buildkit | berth-compose | berth-registry) light= ;;                      # Tests spend little time in them.
+berth-harness) light= ;;                                                        # It cleans up after a failed test.
+esac
 # shellcheck disable=SC2086 # Several arguments.
 case $line in
 *" incremental="*) ;;

@@ -25,7 +25,7 @@ const SYSTEM: &str = r#"
     grep -q ^sshd: /etc/passwd || echo sshd:x:4713:65534::/run/sshd:/bin/false >> /etc/passwd
     printf 'Defaults !fqdn\nadmin ALL=(ALL) NOPASSWD: ALL\n' > /etc/sudoers.d/admin
     /usr/sbin/sshd -D -e -f /dev/null -h "$1/host-key" -o AuthorizedKeysFile=/etc/authorized -o StrictModes=no -o UsePAM=no \
-        -o PasswordAuthentication=no -o 'Subsystem=sftp internal-sftp' -o PermitUserRC=no &
+        -o PasswordAuthentication=no -o 'Subsystem=sftp internal-sftp' -o PermitUserRC=no -o KexAlgorithms=curve25519-sha256 &
     wait"#;
 
 /// A person at the first host, with a home of their own.

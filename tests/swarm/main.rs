@@ -143,13 +143,20 @@ fn only_on<T>(hosts: &Hosts, at: u8, work: impl FnOnce() -> T) -> T {
     let others = (0..u8::try_from(listed(hosts, at).len()).unwrap()).filter(|other| *other != at);
     let set = |availability: &str| {
         for other in others.clone() {
-            door(hosts, at).ok(&[
-                "node",
-                "update",
-                "--availability",
-                availability,
-                &format!("host{other}"),
-            ]);
+            // What `docker node update` does, without starting a client.
+            let (socket, node) = (hosts.path(at, "cluster.sock"), format!("/nodes/host{other}"));
+            let mut found = request_unix(&socket, "GET", &node, &[], b"").unwrap().json();
+            found["Spec"]["Availability"] = availability.into();
+            let target = format!("{node}/update?version={}", found["Version"]["Index"]);
+            let response = request_unix(
+                &socket,
+                "POST",
+                &target,
+                &[],
+                found["Spec"].to_string().as_bytes(),
+            )
+            .unwrap();
+            assert_eq!(response.status, 200, "{}", response.text());
         }
     };
     set("pause");
@@ -171,7 +178,7 @@ fn at_cluster(hosts: &Hosts, at: u8, arguments: &[&str]) -> Finished {
 
 /// The number of the host of a container.
 fn host_of(docker: &DockerCli, name: &str) -> u8 {
-    let host = docker.ok(&["inspect", "-f", "{{.Node.Name}}", name]);
+    let host = docker.inspect(name, "/Node/Name");
     host.trim_start_matches("host").parse().unwrap()
 }
 

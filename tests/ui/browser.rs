@@ -50,6 +50,10 @@ impl Browser {
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-sync",
+            // The browser's own pages would cost more than ours.
+            "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,WebUIReloadButton,PreloadTopChromeWebUI",
+            "--disable-component-extensions-with-background-pages",
+            "--disable-software-rasterizer",
             // The tests are root, for whom Chromium has no other way.
             "--no-sandbox",
             &profile,
