@@ -497,3 +497,35 @@ fn neither_a_refused_container_nor_an_anonymous_volume_gets_a_twin() {
     hosts.process(1).kill();
     sleeper(&docker, "db", &format!("-v {anonymous}:/data")).refused("host1 may have a volume");
 }
+
+#[test]
+fn a_filtered_list_names_nothing_that_leads_to_something_else() {
+    let mut hosts = cluster(2);
+    let (docker, other) = (door(&hosts, 0), hosts.docker(1).remove(0));
+    sleeper(&docker, "web", "-e constraint:node==host0").ok();
+    let archive = hosts.path(0, "app.tar").display().to_string();
+    let image = hosts.docker(0)[0].ok(&["inspect", "-f", "{{.Id}}", "app"]);
+    hosts.docker(0)[0].ok(&["save", "-o", &archive, &image]);
+    other.ok(&["load", "-i", &archive]);
+    assert_ne!(other.ok(&["images", "-qf", "dangling=true"]), "");
+    assert_eq!(docker.ok(&["images", "-qf", "dangling=true"]), "");
+
+    other.ok(&["run", "--name", "web", "app", "true"]);
+    for filter in ["status=exited", "node=host1"] {
+        assert_eq!(
+            docker.ok(&["ps", "-af", filter, "--format", "{{.Names}}"]),
+            "web.host1"
+        );
+    }
+    docker.ok(&[
+        "create",
+        "--name",
+        "last",
+        "-e",
+        "constraint:node==host1",
+        "app",
+        "true",
+    ]);
+    hosts.process(1).kill();
+    assert!(docker.ok(&["ps", "-n", "3"]).contains("last"));
+}

@@ -46,6 +46,7 @@ mod images;
 mod lists;
 mod merge;
 mod names;
+mod namesakes;
 mod networks;
 mod pins;
 mod request;

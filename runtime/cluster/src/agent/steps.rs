@@ -109,7 +109,21 @@ async fn undo_create(
     for network in networks {
         remove_if_unused(agent, network).await;
     }
+    let view = agent.store.snapshot();
+    let is_awaited = |volume: &str| {
+        view.containers.iter().any(|(other, one)| {
+            other != id
+                && one.host() == Some(&agent.identity.id)
+                && one
+                    .request
+                    .as_ref()
+                    .is_some_and(|request| request.volumes.contains_key(volume))
+        })
+    };
     for volume in volumes {
+        if is_awaited(volume) {
+            continue;
+        }
         // It would be a twin of the one that it was copied from. The engine keeps one that a container has taken meanwhile.
         drop(agent.engines.local().remove_volume(volume).await);
     }

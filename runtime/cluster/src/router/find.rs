@@ -50,6 +50,28 @@ enum Checked {
     Missing,
 }
 
+/// Chooses among the containers that engines have under a name. The one that the view means and its engine is `missing` may have
+/// moved, or its removal may be unrecorded. It gives way only to a successor, never to a namesake that was there before.
+fn choose(
+    view: &View,
+    name: &str,
+    missing: Option<(String, String)>,
+    holders: Vec<(String, String)>,
+) -> Option<(String, String)> {
+    let Some((_, old)) = &missing else {
+        return holders.into_iter().next();
+    };
+    let has_moved = holders.iter().any(|(_, id)| id == old);
+    let is_namesake = |(host, id): &(String, String)| {
+        view.listed_on(host)
+            .any(|one| one.id == *id && fits(id, one.names.iter().map(String::as_str), "", name))
+    };
+    holders
+        .into_iter()
+        .find(|holder| !has_moved && !is_namesake(holder))
+        .or(missing)
+}
+
 impl Router {
     /// The host of a container, and its id.
     pub(super) async fn find_container(
@@ -98,19 +120,11 @@ impl Router {
             Some((found, _)) => return Ok(found),
             None => None,
         };
-        for (host, response) in self.ask_others(&target).await {
-            if let Some(id) = response
-                .ok()
-                .as_ref()
-                .and_then(id_of)
-                .filter(|id| view.eviction(&host.id, id).is_none())
-                .filter(|id| missing.as_ref().is_none_or(|(_, old)| old != id))
-            {
-                return Ok((host.id.clone(), id));
-            }
-        }
-        // It may not be created yet, or its removal not recorded.
-        if let Some(found) = missing {
+        let responses = self.ask_others(&target).await.into_iter();
+        let holders =
+            responses.filter_map(|(host, response)| Some((host.id.clone(), id_of(&response.ok()?)?)));
+        let holders = holders.filter(|(host, id)| view.eviction(host, id).is_none());
+        if let Some(found) = choose(&view, reference, missing, holders.collect()) {
             return Ok(found);
         }
         // Without the list of hosts, none of the others was asked.
@@ -281,6 +295,15 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_that_has_moved_keeps_its_name() {
+        let on = |host: &str, id: &str| (host.to_owned(), id.to_owned());
+        let chosen = |holders| choose(&View::default(), "web", Some(on("b", "old")), holders);
+        assert_eq!(chosen(vec![on("c", "new")]), Some(on("c", "new")));
+        assert_eq!(chosen(vec![on("c", "new"), on("d", "old")]), Some(on("b", "old")));
+        assert_eq!(chosen(Vec::new()), Some(on("b", "old")));
+    }
 
     #[test]
     fn containers_are_meant_by_name_host_or_id() {

@@ -1,6 +1,6 @@
 //! Requests that go to all hosts, whose responses are merged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -135,6 +135,7 @@ impl Router {
         let ages = self.take_age_filters(&mut filters).await?;
         let limit = head.parameter("limit").and_then(|limit| limit.parse().ok());
         let limit = limit.filter(|limit: &usize| *limit > 0);
+        let all = head.flag("all") || limit.is_some();
         let mut forwarded = head.clone();
         if filters != asked {
             let others = json!(filters).to_string();
@@ -155,7 +156,7 @@ impl Router {
         for (host, response) in &responses {
             let mut rows = match response {
                 Ok(response) => rows(response),
-                Err(_) => self.last_known(host, head.flag("all"), &filters),
+                Err(_) => self.last_known(host, all, &filters),
             };
             rows.retain(|row| {
                 let id = row["Id"].as_str().unwrap_or_default();
@@ -165,15 +166,14 @@ impl Router {
                 is_stray || !is_replaced(&view, &host.id, id)
             });
             for row in uncreated(&view, &host.id) {
-                if matches(&row, head.flag("all"), &filters)
-                    && rows.iter().all(|known| known["Id"] != row["Id"])
-                {
+                if matches(&row, all, &filters) && rows.iter().all(|known| known["Id"] != row["Id"]) {
                     rows.push(row);
                 }
             }
             let rows = self.filter_by_age(&host.id, rows, &ages).await;
             lists.push(Rows { host, rows });
         }
+        self.qualify_names(&view, &mut lists).await;
         Route::json(&merge::containers(lists, &view, limit))
     }
 
@@ -281,10 +281,23 @@ impl Router {
     }
 
     pub(super) async fn images(self: &Arc<Self>, head: &Head) -> Result<Route, ClusterError> {
-        match self.all_of(head, rows).await {
-            Ok(images) => Route::json(&merge::images(images)),
-            Err(error) => Ok(error),
+        let mut images = match self.all_of(head, rows).await {
+            Ok(images) => merge::images(images),
+            Err(error) => return Ok(error),
+        };
+        if filters(head).contains_key("dangling") {
+            // A host that keeps an image ready has no name for it, and `rmi` of its id would take the named one too.
+            let has_tag = |image: &Value| {
+                image["RepoTags"][0]
+                    .as_str()
+                    .is_some_and(|tag| !tag.starts_with('<'))
+            };
+            let responses = self.ask_all("/images/json").await;
+            let all = responses.iter().flat_map(|(_, response)| response).flat_map(rows);
+            let tagged: HashSet<Value> = all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
+            images.retain(|image| has_tag(image) || !tagged.contains(&image["Id"]));
         }
+        Route::json(&images)
     }
 
     /// Each host has the same three networks of its own: those of the host that was asked stand for all.
