@@ -349,3 +349,21 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
     });
     assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
 }
+
+#[test]
+fn rm_without_force_spares_a_container_that_has_moved_unseen() {
+    let hosts = cluster(3);
+    let docker = door(&hosts, 0);
+    run_on_last(&docker, 3, &["web"], "--stop-signal KILL");
+    docker.ok(&["node", "update", "--availability", "pause", "host1"]);
+    expect_why(&hosts, 1, "web", "host2");
+    shell(&hosts, 1, crate::CUT_FROM_STORE);
+    crate::put(&hosts, 0, "majority", "yes");
+    hosts.berth(0, &["drain", "host2"]).ok();
+    std::thread::scope(|scope| {
+        let removal = scope.spawn(|| door(&hosts, 1).run(&["rm", "web"]));
+        shell(&hosts, 1, "sleep 1; iptables -F INPUT; iptables -F OUTPUT");
+        assert_ne!(removal.join().unwrap().code, 0);
+    });
+    assert_eq!(docker.inspect("web", "/State/Running"), "true");
+}

@@ -517,6 +517,14 @@ fn a_filtered_list_names_nothing_that_leads_to_something_else() {
             "web.host1"
         );
     }
+    docker.ok(&["create", "--name", "web.host1", "app", "true"]);
+    let listed = docker.ok(&["ps", "-af", "status=exited", "--format", "{{.Names}}"]);
+    assert_eq!(listed, other.inspect("web", "/Id")[..12]);
+
+    docker.ok(&["volume", "create", "data"]);
+    other.ok(&["volume", "create", "--label", "scratch", "data"]);
+    assert_eq!(docker.ok(&["volume", "ls", "-qf", "label=scratch"]), "");
+
     docker.ok(&[
         "create",
         "--name",
@@ -527,5 +535,5 @@ fn a_filtered_list_names_nothing_that_leads_to_something_else() {
         "true",
     ]);
     hosts.process(1).kill();
-    assert!(docker.ok(&["ps", "-n", "3"]).contains("last"));
+    assert!(docker.ok(&["ps", "-n", "4"]).contains("last"));
 }

@@ -16,6 +16,7 @@ use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::status::is_reported;
 use crate::error::ClusterError;
 use crate::state::commit::CommitOutcome;
+use crate::state::view::View;
 use crate::transport::http::BufferedResponse;
 
 /// Longest wait for the engine: the client says how long a container may take to stop.
@@ -315,18 +316,48 @@ impl Router {
             .await?;
         // An earlier attempt may have removed it without being recorded.
         if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
-            let is_gone =
-                |view: &crate::state::view::View| (!view.containers.contains_key(&id)).then_some(());
-            self.store.until(REPORT_TIMEOUT, is_gone).await;
-            if !self.retire(&id, head.flag("v")).await {
-                return Err(if response.status.is_success() {
-                    self.unrecorded(&host, "removed")
-                } else {
-                    not_located()
-                });
-            }
+            return self.record_removal(head, (&host, &id), &response).await;
         }
         Ok(respond(&response))
+    }
+
+    /// The engine that the view named no longer has the container. It may run on another host by now.
+    async fn record_removal(
+        &self,
+        head: &Head,
+        (host, id): (&str, &str),
+        response: &BufferedResponse,
+    ) -> Result<Route, ClusterError> {
+        let unrecorded = || {
+            if response.status.is_success() {
+                self.unrecorded(host, "removed")
+            } else {
+                not_located()
+            }
+        };
+        let is_gone = |view: &View| (!view.containers.contains_key(id)).then_some(());
+        self.store.until(REPORT_TIMEOUT, is_gone).await;
+        timeout(RECORD_TIMEOUT, self.store.catch_up(id))
+            .await
+            .map_err(|_| unrecorded())?;
+        let Some(container) = self.placed(id) else {
+            return Ok(respond(response));
+        };
+        let has_moved = container.host() != Some(host);
+        if has_moved && !head.flag("force") {
+            return Err(ClusterError::Conflict(
+                "the container has moved to another host, and was not removed there: repeat the command"
+                    .to_owned(),
+            ));
+        }
+        if !self.retire(id, head.flag("v")).await {
+            return Err(unrecorded());
+        }
+        Ok(if has_moved {
+            Route::Respond(StatusCode::NO_CONTENT, Value::Null)
+        } else {
+            respond(response)
+        })
     }
 
     /// Removes a container from the store, wherever it is by now; false if that is not confirmed in time.

@@ -325,7 +325,15 @@ impl Router {
             document["Volumes"].take().as_array().cloned().unwrap_or_default()
         };
         match self.all_of(head, list).await {
-            Ok(volumes) => {
+            Ok(mut volumes) => {
+                if !filters(head).is_empty() {
+                    // `rm` of a twin's name takes this host's volume, which has to pass the filters itself.
+                    let own = self.engines.local().volume_names().await?;
+                    let own: HashSet<&str> = own.iter().map(String::as_str).collect();
+                    for others in volumes.iter_mut().skip(1) {
+                        others.retain(|volume| !own.contains(volume["Name"].as_str().unwrap_or_default()));
+                    }
+                }
                 Route::json(&json!({ "Volumes": merge::once(volumes, "Mountpoint"), "Warnings": null }))
             }
             Err(error) => Ok(error),

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use berth_scheduler::StoredStatus;
 use serde_json::json;
 
 use super::Router;
@@ -22,7 +23,7 @@ fn holders(view: &View) -> HashMap<&str, Vec<&str>> {
 }
 
 impl Router {
-    /// Turns `NAME` into `NAME.HOST` where it means another container.
+    /// Turns `NAME` into `NAME.HOST` where it means another container, or into the short id if that does too.
     pub(super) async fn qualify_names(self: &Arc<Self>, view: &View, lists: &mut [Rows<'_>]) {
         let (holders, mut meant) = (holders(view), HashMap::new());
         for Rows { host, rows } in lists {
@@ -46,7 +47,16 @@ impl Router {
                     .as_ref()
                     .is_some_and(|(on, other)| other != id || is_stray && *on != host.id)
                 {
-                    row["Names"][0] = json!(format!("/{name}.{}", host.name));
+                    let qualified = format!("{name}.{}", host.name);
+                    let is_taken = holders.contains_key(qualified.as_str());
+                    row["Names"][0] = json!(format!(
+                        "/{}",
+                        if is_taken {
+                            StoredStatus::short_id(id)
+                        } else {
+                            &qualified
+                        }
+                    ));
                 }
             }
         }
