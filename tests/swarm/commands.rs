@@ -362,7 +362,12 @@ fn rm_without_force_spares_a_container_that_has_moved_unseen() {
     hosts.berth(0, &["drain", "host2"]).ok();
     std::thread::scope(|scope| {
         let removal = scope.spawn(|| door(&hosts, 1).run(&["rm", "web"]));
-        shell(&hosts, 1, "sleep 1; iptables -F INPUT; iptables -F OUTPUT");
+        // Nothing shows that it has reached the old host. If the cut ends before, the new host refuses it.
+        let sent = std::time::Instant::now();
+        until("the request", PATIENCE, || {
+            (sent.elapsed().as_secs() >= 1).then_some(())
+        });
+        shell(&hosts, 1, "iptables -F INPUT; iptables -F OUTPUT");
         assert_ne!(removal.join().unwrap().code, 0);
     });
     assert_eq!(docker.inspect("web", "/State/Running"), "true");
