@@ -336,6 +336,8 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
     });
     run("job");
     run("again");
+    let own = &hosts.docker(1)[0];
+    sleeper(&docker, "db", "-e constraint:node==host1").ok();
     cut_off.ok(&["stop", "job"]);
     shell(&hosts, 1, crate::CUT_FROM_STORE);
     docker.ok(&["rm", "-f", "again"]);
@@ -348,6 +350,14 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
         cut_off.run(&["rm", "-f", "web"]).refused("has not recorded");
     });
     assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
+
+    // The others have an outdated report of that host.
+    crate::expect_lost(&hosts, 0, 1);
+    own.ok(&["rename", "db", "backup"]);
+    let new = sleeper(own, "db", "");
+    for name in ["db", "db.host1"] {
+        assert_eq!(docker.inspect(name, "/Id"), new.ok());
+    }
 }
 
 #[test]

@@ -149,6 +149,9 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
             .then_some(())
     });
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
+    docker
+        .run(&["rm", "-f", &docker.inspect("web", "/Id")])
+        .refused("an old copy of it on host1");
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
     until("the removal", PATIENCE, || {

@@ -10,7 +10,7 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::find::is_stray;
+use super::find::{is_stray, require_unshared_id};
 use super::head::Head;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::status::is_reported;
@@ -273,6 +273,7 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
+        require_unshared_id(&self.store.snapshot(), reference, &id)?;
         // With `link` the request removes a link, and no container.
         if !self.is_placed(&host, &id) || head.flag("link") {
             return Ok(Route::Forward(host, target));

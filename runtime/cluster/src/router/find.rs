@@ -50,6 +50,26 @@ enum Checked {
     Missing,
 }
 
+/// Fails if a reference is the id of both a placed container and a stray copy of it. Lists show both under that id.
+pub(super) fn require_unshared_id(view: &View, reference: &str, id: &str) -> Result<(), ClusterError> {
+    let Some(placed) = view
+        .containers
+        .get(id)
+        .filter(|one| id.starts_with(reference) && one.name() != reference)
+    else {
+        return Ok(());
+    };
+    let mut hosts = view.faults.iter();
+    match hosts.find(|(host, faults)| faults.strays.contains(id) && is_stray(view, host, id)) {
+        Some((host, _)) => Err(ClusterError::Conflict(format!(
+            "{} and an old copy of it on {} have this id: use the name that docker ps -a shows",
+            placed.name(),
+            view.host_name(host)
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Chooses among the containers that engines have under a name. The one that the view means and its engine is `missing` may have
 /// moved, or its removal may be unrecorded. It gives way only to a successor, never to a namesake that was there before.
 fn choose(
@@ -123,8 +143,12 @@ impl Router {
         let responses = self.ask_others(&target).await.into_iter();
         let holders =
             responses.filter_map(|(host, response)| Some((host.id.clone(), id_of(&response.ok()?)?)));
-        let holders = holders.filter(|(host, id)| view.eviction(host, id).is_none());
-        if let Some(found) = choose(&view, reference, missing, holders.collect()) {
+        let mut holders: Vec<_> = holders.collect();
+        if holders.is_empty() {
+            holders.extend(self.ask_named_host(&view, reference).await);
+        }
+        holders.retain(|(host, id)| view.eviction(host, id).is_none());
+        if let Some(found) = choose(&view, reference, missing, holders) {
             return Ok(found);
         }
         // Without the list of hosts, none of the others was asked.
@@ -170,8 +194,24 @@ impl Router {
         None
     }
 
+    /// Asks the engine of `HOST` for `NAME.HOST`.
+    async fn ask_named_host(&self, view: &View, reference: &str) -> Option<(String, String)> {
+        let (host, name) = view.hosts.values().find_map(|host| {
+            let name = reference.trim_start_matches('/').strip_suffix(&host.name)?;
+            Some((&host.id, name.strip_suffix('.')?))
+        })?;
+        let seen = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(name)).await;
+        let seen = seen.ok()?.ok()??;
+        // The view decides which instance of a placed container counts.
+        let is_elsewhere = view
+            .containers
+            .get(&seen.id)
+            .is_some_and(|one| one.active_host() != Some(host));
+        (seen.name == format!("/{name}") && !is_elsewhere).then(|| (host.clone(), seen.id))
+    }
+
     async fn check(&self, view: &View, (host, id): (&str, &str), reference: &str) -> Checked {
-        if id == reference || !view.is_ready(host) {
+        if id == reference {
             return Checked::Accepted;
         }
         let seen = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(id)).await;

@@ -1,10 +1,11 @@
 //! A list shows each container under a name that leads to it, also if a filter hides the one that has its plain name.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use berth_scheduler::StoredStatus;
 use serde_json::json;
+use tokio::task::JoinSet;
 
 use super::Router;
 use super::find::is_stray;
@@ -25,40 +26,49 @@ fn holders(view: &View) -> HashMap<&str, Vec<&str>> {
 impl Router {
     /// Turns `NAME` into `NAME.HOST` where it means another container, or into the short id if that does too.
     pub(super) async fn qualify_names(self: &Arc<Self>, view: &View, lists: &mut [Rows<'_>]) {
-        let (holders, mut meant) = (holders(view), HashMap::new());
-        for Rows { host, rows } in lists {
+        let (holders, mut contested) = (holders(view), Vec::new());
+        for Rows { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id) {
             for row in rows {
                 let id = row["Id"].as_str().unwrap_or_default();
-                let name = row["Names"][0]
-                    .as_str()
-                    .unwrap_or_default()
-                    .trim_start_matches('/');
-                let Some((name, ids)) = holders.get_key_value(name) else {
-                    continue;
-                };
-                let is_stray = is_stray(view, &host.id, id);
-                if host.id == self.identity.id || !is_stray && ids.iter().all(|other| *other == id) {
-                    continue;
-                }
-                if !meant.contains_key(name) {
-                    meant.insert(*name, self.find_container(name).await.ok());
-                }
-                if meant[name]
-                    .as_ref()
-                    .is_some_and(|(on, other)| other != id || is_stray && *on != host.id)
+                let name = row["Names"][0].as_str().unwrap_or_default();
+                if let Some((name, ids)) = holders.get_key_value(name.trim_start_matches('/'))
+                    && (is_stray(view, &host.id, id) || ids.iter().any(|other| *other != id))
                 {
-                    let qualified = format!("{name}.{}", host.name);
-                    let is_taken = holders.contains_key(qualified.as_str());
-                    row["Names"][0] = json!(format!(
-                        "/{}",
-                        if is_taken {
-                            StoredStatus::short_id(id)
-                        } else {
-                            &qualified
-                        }
-                    ));
+                    contested.push((*name, *host, row));
                 }
             }
         }
+        let meant = self
+            .find_all(contested.iter().map(|(name, ..)| (*name).to_owned()).collect())
+            .await;
+        for (name, host, row) in contested {
+            let id = row["Id"].as_str().unwrap_or_default();
+            if meant
+                .get(name)
+                .is_some_and(|(on, other)| other != id || is_stray(view, &host.id, id) && *on != host.id)
+            {
+                let qualified = format!("{name}.{}", host.name);
+                let is_taken = holders.contains_key(qualified.as_str());
+                let shown = if is_taken {
+                    StoredStatus::short_id(id)
+                } else {
+                    &qualified
+                };
+                row["Names"][0] = json!(format!("/{shown}"));
+            }
+        }
+    }
+
+    /// The host and the id that each name leads to. They are looked up at once, since a silent host costs a second for each.
+    async fn find_all(self: &Arc<Self>, names: HashSet<String>) -> HashMap<String, (String, String)> {
+        let mut lookups = JoinSet::new();
+        for name in names {
+            let router = Arc::clone(self);
+            lookups.spawn(async move {
+                let found = router.find_container(&name).await.ok()?;
+                Some((name, found))
+            });
+        }
+        lookups.join_all().await.into_iter().flatten().collect()
     }
 }
