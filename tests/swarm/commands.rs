@@ -347,6 +347,14 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
     run("web");
     std::thread::scope(|scope| {
         scope.spawn(|| cut_off.run(&["stop", "job"]).refused("has not recorded"));
+        for kind in ["container", "volume", "network"] {
+            let cut_off = &cut_off;
+            scope.spawn(move || {
+                cut_off
+                    .run(&[kind, "rm", "unknown"])
+                    .refused("another host may have")
+            });
+        }
         cut_off.run(&["rm", "-f", "web"]).refused("has not recorded");
     });
     assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);

@@ -154,6 +154,9 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
         .refused("an old copy of it on host1");
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
+    // It stays a copy while its host has no lease.
+    crate::shell(&hosts, 1, crate::CUT_FROM_STORE);
+    crate::expect_lost(&hosts, 0, 1);
     until("the removal", PATIENCE, || {
         (docker.run(&["rm", "-f", "web.host1"]).code == 0 && running_on(&hosts, 1).is_empty()).then_some(())
     });

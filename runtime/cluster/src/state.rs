@@ -18,6 +18,8 @@ use view::View;
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for the first read of the state; an election fits in.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for a quorum read; an election fits in.
+pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -57,6 +59,29 @@ impl ClusterStore {
             "this host has not reached a majority of the cluster's store since it started: berth hosts shows which hosts are \
              silent. The host's own socket works without them",
         ))
+    }
+
+    /// Fails on a host that is cut off, which cannot know that no other host has something.
+    pub(crate) async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
+        self.until_synced().await;
+        self.require_synced()?;
+        let call = KeysCall::get(&keys::membership(), false, false, true);
+        let read = async {
+            while self
+                .writer
+                .send(&call)
+                .await
+                .is_err_and(|failures| missing_at(&failures).is_none())
+            {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
+            ClusterError::unavailable(format!(
+                "this host does not reach a majority of the cluster's store, so another host may have the {kind} {name}. The \
+                 host's own socket works without the store"
+            ))
+        })
     }
 
     /// Whether a host belongs to the cluster. The view may not have a host that has just joined, so only a majority denies it.

@@ -271,7 +271,13 @@ impl Router {
         head: &Head,
         reference: &str,
     ) -> Result<Route, ClusterError> {
-        let (host, id) = self.find_container(reference).await?;
+        let mut found = self.find_container(reference).await;
+        // `rm -f` takes that for a success. The cut may end during the wait, so the search is repeated.
+        if found.as_ref().is_err_and(|error| error.status() == 404) {
+            self.store.require_majority("container", reference).await?;
+            found = self.find_container(reference).await;
+        }
+        let (host, id) = found?;
         let target = head.with_segment(1, &id);
         require_unshared_id(&self.store.snapshot(), reference, &id)?;
         // With `link` the request removes a link, and no container.

@@ -35,9 +35,21 @@ fn fits<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, refe
 /// joined again. Such a container belongs to the host's own socket.
 pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
     let is_elsewhere = |one: &Container| one.is_settled() && one.host() != Some(host);
-    view.containers.get(id).is_some_and(is_elsewhere)
-        && view.eviction(host, id).is_none()
-        && view.is_ready(host)
+    is_reported_stray(view, host, id)
+        || view.containers.get(id).is_some_and(is_elsewhere)
+            && view.eviction(host, id).is_none()
+            && view.is_ready(host)
+}
+
+/// Whether the host has said so. That holds also while it is silent, or the successor moves.
+pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
+    view.faults
+        .get(host)
+        .is_some_and(|faults| faults.strays.contains(id))
+        && view
+            .containers
+            .get(id)
+            .is_some_and(|one| one.holder() != Some(host))
 }
 
 /// What an engine says about a container that the view has under a name. The view may be out of date.
@@ -59,9 +71,9 @@ pub(super) fn require_unshared_id(view: &View, reference: &str, id: &str) -> Res
     else {
         return Ok(());
     };
-    let mut hosts = view.faults.iter();
-    match hosts.find(|(host, faults)| faults.strays.contains(id) && is_stray(view, host, id)) {
-        Some((host, _)) => Err(ClusterError::Conflict(format!(
+    let mut hosts = view.hosts.keys();
+    match hosts.find(|host| is_reported_stray(view, host, id)) {
+        Some(host) => Err(ClusterError::Conflict(format!(
             "{} and an old copy of it on {} have this id: use the name that docker ps -a shows",
             placed.name(),
             view.host_name(host)
@@ -207,7 +219,8 @@ impl Router {
             .containers
             .get(&seen.id)
             .is_some_and(|one| one.active_host() != Some(host));
-        (seen.name == format!("/{name}") && !is_elsewhere).then(|| (host.clone(), seen.id))
+        (seen.name == format!("/{name}") && (!is_elsewhere || is_reported_stray(view, host, &seen.id)))
+            .then(|| (host.clone(), seen.id))
     }
 
     async fn check(&self, view: &View, (host, id): (&str, &str), reference: &str) -> Checked {
@@ -266,6 +279,7 @@ impl Router {
                 let is_stray =
                     reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &one.id);
                 is_stray
+                    || is_reported_stray(&view, &host.id, &one.id) && !one.id.starts_with(reference)
                     || !view.containers.contains_key(&one.id) && view.eviction(&host.id, &one.id).is_none()
             });
         let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::filters::{matches, parse};
-use super::find::is_stray;
+use super::find::{is_reported_stray, is_stray};
 use super::head::Head;
 use super::merge::{self, Rows};
 use super::{Responses, Route, Router};
@@ -163,7 +163,7 @@ impl Router {
                 // The instance of a move that ended during this request is no stray.
                 let is_stray =
                     response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
-                is_stray || !is_replaced(&view, &host.id, id)
+                is_stray || is_reported_stray(&view, &host.id, id) || !is_replaced(&view, &host.id, id)
             });
             for row in uncreated(&view, &host.id) {
                 if matches(&row, all, &filters) && rows.iter().all(|known| known["Id"] != row["Id"]) {
@@ -294,7 +294,14 @@ impl Router {
             };
             let responses = self.ask_all("/images/json").await;
             let all = responses.iter().flat_map(|(_, response)| response).flat_map(rows);
-            let tagged: HashSet<Value> = all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
+            let mut tagged: HashSet<Value> =
+                all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
+            let view = self.store.snapshot();
+            let silent = responses.iter().filter(|(_, response)| response.is_err());
+            let reported = silent.filter_map(|(host, _)| view.status.get(&host.id));
+            for (id, names) in reported.flat_map(|status| &status.inventory.images) {
+                tagged.extend(names.iter().any(|name| !name.starts_with('<')).then(|| json!(id)));
+            }
             images.retain(|image| has_tag(image) || !tagged.contains(&image["Id"]));
         }
         Route::json(&images)

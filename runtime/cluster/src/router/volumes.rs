@@ -6,18 +6,18 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use berth_scheduler::{Request, Tie};
-use berth_sdk::GetOptions;
 use http::Method;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use super::head::Head;
 use super::pins::{Holders, add};
 use super::{Route, Router};
 use crate::agent::documents::{COMPOSE_PROJECT, MAX_LISTED, is_anonymous, is_volume_reported, pick};
 use crate::error::ClusterError;
+use crate::state::QUORUM_TIMEOUT;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::encode;
@@ -25,11 +25,8 @@ use crate::transport::tls::CONNECT_TIMEOUT;
 
 /// Names that `volume create` is remembered for; beyond that all are forgotten.
 const MAX_REQUESTED: usize = 10_000;
-/// Longest wait for a quorum read; an election fits in.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// For how long a lost host that did not respond is not asked for a volume again: each attempt costs a second.
 const SILENCE_LIFETIME: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How many volumes are looked up to find the host of a Compose project.
 const MAX_PROJECT_VOLUMES: usize = 32;
 
@@ -191,7 +188,11 @@ impl Router {
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }
-        if let Location::Hosts(holders) = self.locate_volume(name).await?
+        let location = self.locate_volume(name).await?;
+        if matches!(location, Location::Nowhere) {
+            self.store.require_majority("volume", name).await?;
+        }
+        if let Location::Hosts(holders) = location
             && holders.len() > 1
         {
             let view = self.store.snapshot();
@@ -214,7 +215,7 @@ impl Router {
         let host = match request["Name"].as_str().filter(|name| !name.is_empty()) {
             Some(name) => {
                 if !self.has_volume(name).await? {
-                    self.require_majority(name).await?;
+                    self.store.require_majority("volume", name).await?;
                 }
                 self.find_volume(name).await?
             }
@@ -255,28 +256,6 @@ impl Router {
     pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
         let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
         self.store.until(QUORUM_TIMEOUT, is_reported).await.is_some()
-    }
-
-    /// Fails on a host that is cut off, which cannot know whether another host has a volume.
-    async fn require_majority(&self, name: &str) -> Result<(), ClusterError> {
-        self.store.until_synced().await;
-        self.store.require_synced()?;
-        let key = berth_scheduler::keys::of("hosts", &self.identity.id);
-        let quorum = GetOptions {
-            quorum: true,
-            ..GetOptions::default()
-        };
-        let read = async {
-            while self.store.client.get(&key, quorum).await.is_err() {
-                sleep(RETRY_INTERVAL).await;
-            }
-        };
-        timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
-            ClusterError::unavailable(format!(
-                "this host does not reach a majority of the cluster's store, so another host may have the volume {name}. The \
-                 host's own socket works without the store"
-            ))
-        })
     }
 
     /// Whether a client has asked for a new volume of this name here since the last container with it.
