@@ -266,10 +266,15 @@ fn watches_of_a_member_that_jumps_ahead_begin_where_they_were_asked_to() {
             });
             expect(&mut present, before + 1..=last);
             let answer = future.next().unwrap();
+            // After a short cut the old connection delivers some entries before the snapshot, one response for each.
+            let newest = events(&answer).iter().map(modified).max().unwrap_or(last);
             assert!(
-                events(&answer).iter().map(modified).eq(last - 2..=last),
+                newest <= last && events(&answer).iter().map(modified).eq(last - 2..=newest),
                 "{answer}"
             );
+            if newest < last {
+                expect(&mut future, newest + 1..=last);
+            }
             agree(&cluster, "");
         }
     });

@@ -1,8 +1,10 @@
 //! Clients that go away while they wait hold nothing of the engine; those that have only sent everything get their answer.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_harness::until;
@@ -27,11 +29,11 @@ fn ask(bench: &Bench, request: &str) -> UnixStream {
 }
 
 /// The sockets that the engine has open.
-fn sockets(bench: &Bench) -> usize {
+fn sockets(bench: &Bench) -> BTreeSet<PathBuf> {
     let open = std::fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap();
     let open = open.filter_map(|entry| std::fs::read_link(entry.unwrap().path()).ok());
     open.filter(|target| target.to_string_lossy().starts_with("socket:"))
-        .count()
+        .collect()
 }
 
 #[test]
@@ -44,23 +46,25 @@ fn clients_that_went_away_hold_nothing() {
         bench
             .docker
             .ok(&["run", "-d", "--name", "quiet", "app", "sleep", "1000"]);
+        // The connections of that command may still be among them.
         let before = sockets(&bench);
+        let new = || sockets(&bench).difference(&before).count();
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
             clients.push(ask(&bench, "POST /containers/quiet/wait"));
             clients.push(ask(&bench, "GET /events"));
             clients.push(ask(&bench, "GET /containers/quiet/logs?stdout=1&follow=1"));
         }
-        assert!(sockets(&bench) >= before + clients.len());
+        assert!(new() >= clients.len());
         let last = clients.pop().unwrap();
         drop(clients);
         // The one that stayed may have more than one.
         until("the end of clients that went away", NOTICED, || {
-            (sockets(&bench) <= before + 4).then_some(())
+            (new() <= 4).then_some(())
         });
         drop(last);
         until("the end of the last client", NOTICED, || {
-            (sockets(&bench) <= before).then_some(())
+            (sockets(&bench).len() <= before.len()).then_some(())
         });
         bench.finish();
     }
