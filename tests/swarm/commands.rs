@@ -355,7 +355,12 @@ fn an_outdated_view_neither_confirms_a_command_nor_misdirects_it() {
                     .refused("another host may have")
             });
         }
-        cut_off.run(&["rm", "-f", "web"]).refused("has not recorded");
+        scope.spawn(|| {
+            cut_off
+                .run(&["rm", "-f", "again"])
+                .refused("another host may have")
+        });
+        cut_off.run(&["stop", "web"]).refused("has not recorded");
     });
     assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
 

@@ -20,6 +20,8 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for a quorum read; an election fits in.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// A host whose quorum read takes longer may have been cut off.
+const PROMPT_RESPONSE: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -61,18 +63,31 @@ impl ClusterStore {
         ))
     }
 
-    /// Fails on a host that is cut off, which cannot know that no other host has something.
+    /// Fails on a host that is cut off, which cannot know what a name means on other hosts.
     pub(crate) async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
         let call = KeysCall::get(&keys::membership(), false, false, true);
         let read = async {
-            while self
-                .writer
-                .send(&call)
-                .await
-                .is_err_and(|failures| missing_at(&failures).is_none())
-            {
+            let response = tokio::time::timeout(PROMPT_RESPONSE, self.writer.send(&call)).await;
+            if response.is_ok_and(|response| {
+                response
+                    .err()
+                    .is_none_or(|failures| missing_at(&failures).is_some())
+            }) {
+                return;
+            }
+            // A cut may end now, and the view has to catch up then.
+            loop {
+                if let Ok(Ok(index)) =
+                    tokio::time::timeout(WRITE_TIMEOUT, view::last_write(&self.client)).await
+                    && self
+                        .until(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
+                        .await
+                        .is_some()
+                {
+                    return;
+                }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         };

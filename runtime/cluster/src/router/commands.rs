@@ -71,7 +71,7 @@ impl Router {
         let host = view.hosts.get(host).map_or("this host", |host| &host.name);
         ClusterError::unavailable(format!(
             "the container was {done} on {host}, but the cluster's store has not recorded that, so a move to another host may \
-             undo it. Repeat the command when berth hosts shows the hosts as ready. A host's own socket works without the store"
+             undo it. Repeat the command, by id after a rename, when berth hosts shows the hosts as ready. A host's own socket works without the store"
         ))
     }
 
@@ -271,13 +271,12 @@ impl Router {
         head: &Head,
         reference: &str,
     ) -> Result<Route, ClusterError> {
-        let mut found = self.find_container(reference).await;
-        // `rm -f` takes that for a success. The cut may end during the wait, so the search is repeated.
-        if found.as_ref().is_err_and(|error| error.status() == 404) {
+        // An outdated view could take the name for another container, or for none, which is a success to `rm -f`.
+        let here = self.engines.local().container(reference).await.ok().flatten();
+        if here.is_none() {
             self.store.require_majority("container", reference).await?;
-            found = self.find_container(reference).await;
         }
-        let (host, id) = found?;
+        let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         require_unshared_id(&self.store.snapshot(), reference, &id)?;
         // With `link` the request removes a link, and no container.

@@ -147,12 +147,10 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         let name = &self.exact_network(&self.identity.id, name).await?;
         let has = |inventory: &Inventory| network_id_in(inventory, name).is_some();
-        let path = format!("/networks/{}", encode(name));
-        let mut holders = self.holders(&path, has).await?;
-        if holders.is_empty() {
+        if self.engines.local().network(name).await?.is_none() {
             self.store.require_majority("network", name).await?;
-            holders = self.holders(&path, has).await?;
         }
+        let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
         // A network keeps its id in a move, and the old host may still have its copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {

@@ -188,11 +188,8 @@ impl Router {
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }
-        let location = self.locate_volume(name).await?;
-        if matches!(location, Location::Nowhere) {
-            self.store.require_majority("volume", name).await?;
-        }
-        if let Location::Hosts(holders) = location
+        self.store.require_majority("volume", name).await?;
+        if let Location::Hosts(holders) = self.locate_volume(name).await?
             && holders.len() > 1
         {
             let view = self.store.snapshot();

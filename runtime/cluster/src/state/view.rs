@@ -159,6 +159,20 @@ pub(crate) fn host_port(host: &str, port: u16) -> String {
     }
 }
 
+/// The index of the last write to a document about containers or hosts that still exists, by a majority.
+pub(super) async fn last_write(store: &EtcdClient) -> Result<u64, Failures> {
+    let mut nodes = vec![list(store).await?.0];
+    let mut last = 0;
+    while let Some(node) = nodes.pop() {
+        // Renewing a key is no event for the view.
+        if node.value.is_some() && node.ttl.is_none() {
+            last = last.max(node.modified_index);
+        }
+        nodes.extend(node.nodes);
+    }
+    Ok(last)
+}
+
 /// Everything, by a majority: a member that is behind would take the view back in time.
 async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
