@@ -395,3 +395,29 @@ fn rm_without_force_spares_a_container_that_has_moved_unseen() {
     });
     assert_eq!(docker.inspect("web", "/State/Running"), "true");
 }
+
+#[test]
+fn a_host_that_is_cut_off_takes_no_new_name_for_its_own_containers() {
+    let hosts = cluster(2);
+    let (docker, cut_off) = (door(&hosts, 0), door(&hosts, 1));
+    let old = sleeper(&cut_off, "web", "-e constraint:node==host1")
+        .ok()
+        .to_owned();
+    hosts.lan.isolate(1);
+    cut_off.run(&["stop", &old[..4]]).refused("use 12 digits");
+    cut_off
+        .run(&["rm", "-f", "web"])
+        .refused("does not reach a majority");
+    assert_eq!(running_on(&hosts, 1), ["web"]);
+    crate::expect_lost(&hosts, 0, 1);
+    docker.ok(&["rm", "-f", "web"]);
+    sleeper(&docker, "web", "").ok();
+    std::thread::scope(|scope| {
+        let stop = scope.spawn(|| cut_off.run(&["stop", "web"]));
+        until("the stop of the old one", PATIENCE, || {
+            running_on(&hosts, 1).is_empty().then_some(())
+        });
+        hosts.lan.heal();
+        assert_ne!(stop.join().unwrap().code, 0);
+    });
+}

@@ -63,18 +63,22 @@ impl ClusterStore {
         ))
     }
 
+    /// Whether a quorum read returns at once.
+    pub(crate) async fn has_majority_now(&self) -> bool {
+        let call = KeysCall::get(&keys::membership(), false, false, true);
+        match tokio::time::timeout(PROMPT_RESPONSE, self.writer.send(&call)).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(failures)) => missing_at(&failures).is_some(),
+            Err(_) => false,
+        }
+    }
+
     /// Fails on a host that is cut off, which cannot know what a name means on other hosts.
     pub(crate) async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
-        let call = KeysCall::get(&keys::membership(), false, false, true);
         let read = async {
-            let response = tokio::time::timeout(PROMPT_RESPONSE, self.writer.send(&call)).await;
-            if response.is_ok_and(|response| {
-                response
-                    .err()
-                    .is_none_or(|failures| missing_at(&failures).is_some())
-            }) {
+            if self.has_majority_now().await {
                 return;
             }
             // A cut may end now, and the view has to catch up then.

@@ -75,6 +75,19 @@ impl Router {
         ))
     }
 
+    /// The view has caught up during a command. That may have reached a copy whose name the cluster had given to a successor.
+    fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
+        let view = self.store.snapshot();
+        let has_name =
+            |one: &Container| one.observed().is_some() && one.name() == reference.trim_start_matches('/');
+        if !view.containers.get(id).is_some_and(has_name) && view.containers.values().any(has_name) {
+            return Err(ClusterError::Conflict(format!(
+                "the command went to the container {id}, but {reference} means another one now: repeat it for that one"
+            )));
+        }
+        Ok(())
+    }
+
     /// Waits until the store has the container settled on `host` and `is_done`.
     pub(super) async fn until_recorded(
         &self,
@@ -134,6 +147,7 @@ impl Router {
                     self.unrecorded(&host, "stopped")
                 });
             }
+            self.require_not_replaced(reference, &id)?;
             let is_stopped = |one: &Container| one.run_state() != RunState::Running;
             let attempt = timeout(
                 REPORT_TIMEOUT,
@@ -164,8 +178,13 @@ impl Router {
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
-        self.change((host, &id), head.with_segment(1, &id), body, "updated")
-            .await
+        let route = self
+            .change((host, &id), head.with_segment(1, &id), body, "updated")
+            .await?;
+        if matches!(route, Route::Respond(..)) {
+            self.require_not_replaced(reference, &id)?;
+        }
+        Ok(route)
     }
 
     /// Sends a request that changes the settings or the networks of a container.
@@ -232,6 +251,7 @@ impl Router {
                 status.run_state == RunState::Running || !seen.state.running
             };
             self.until_reported((&host, &id), "started", is_known).await?;
+            self.require_not_replaced(reference, &id)?;
         }
         Ok(respond(&response))
     }
@@ -273,7 +293,7 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         // An outdated view could take the name for another container, or for none, which is a success to `rm -f`.
         let here = self.engines.local().container(reference).await.ok().flatten();
-        if here.is_none() {
+        if here.is_none_or(|here| self.agent.records.get(&here.id).is_some()) {
             self.store.require_majority("container", reference).await?;
         }
         let (host, id) = self.find_container(reference).await?;
