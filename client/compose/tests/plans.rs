@@ -6,7 +6,8 @@ use std::io;
 use std::path::Path;
 
 use berth_compose::{
-    Around, Asked, Call, DownOptions, Found, OnExisting, Plan, Project, Recreate, UpOptions,
+    Around, Asked, Call, DownOptions, Found, OnExisting, Plan, Project, Recreate, UpOptions, number_of,
+    service_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
 
@@ -58,11 +59,22 @@ impl Engine {
         found.unwrap_or_else(|| panic!("no such container: {reference}"))
     }
 
+    /// Whether another container runs as the same replica.
+    fn has_running_twin(&mut self, reference: &str) -> bool {
+        let one = self.container(reference).clone();
+        let mut running = self
+            .found
+            .containers
+            .iter()
+            .filter(|row| row.id != one.id && row.state == "running");
+        running.any(|row| service_of(row) == service_of(&one) && number_of(row) == number_of(&one))
+    }
+
     fn carry_out(&mut self, plan: &Plan) {
         for (at, step) in plan.steps.iter().enumerate() {
             assert!(step.after.iter().all(|earlier| *earlier < at), "{plan}");
             self.made += 1;
-            let id = format!("{:064x}", self.made);
+            let id = format!("{0:012x}{0:052x}", self.made);
             match &step.call {
                 Call::CreateNetwork(network) => self.found.networks.push(NetworkResource {
                     name: network.name.clone(),
@@ -99,6 +111,7 @@ impl Engine {
                     });
                 }
                 Call::Start(container) | Call::Restart(container) => {
+                    assert!(!self.has_running_twin(container), "{container}:\n{plan}");
                     "running".clone_into(&mut self.container(container).state);
                 }
                 Call::Stop(container) | Call::Kill(container) => {
@@ -280,4 +293,31 @@ fn up_refuses_projects_of_one_name_on_two_hosts() {
         error.to_string().starts_with("a and b each have a project shop"),
         "{error}"
     );
+}
+
+#[test]
+fn up_finishes_one_that_was_interrupted_at_any_step() {
+    let (shop, usual) = (project(SHOP), UpOptions::default());
+    let forced = UpOptions {
+        recreate: Recreate::Always,
+        ..UpOptions::default()
+    };
+    for (done, starts) in (0..=15).flat_map(|done| [(done, false), (done, true)]) {
+        let mut engine = Engine::with_images(&shop);
+        engine.carry_out(&shop.up(&engine.found, &usual).expect("a plan"));
+        let mut plan = shop.up(&engine.found, &forced).expect("a plan");
+        assert_eq!(plan.steps.len(), 15);
+        plan.steps.truncate(done);
+        engine.carry_out(&plan);
+        // An engine lists the newest first.
+        engine.found.containers.reverse();
+        if starts {
+            engine.carry_out(&Plan::on_existing(&engine.found, None, &[], OnExisting::Start));
+        }
+        engine.carry_out(&shop.up(&engine.found, &usual).expect("a plan"));
+        assert_eq!(engine.found.containers.len(), 3, "after {done} steps");
+        for name in ["shop-db-1", "shop-web-1", "shop-side-1"] {
+            assert_eq!(engine.container(name).state, "running", "after {done} steps");
+        }
+    }
 }

@@ -5,12 +5,9 @@ use std::collections::BTreeSet;
 use berth_wire::docker::{ContainerSummary, CreateRequest};
 
 use super::Call;
-use super::found::{is_running, name_of, number_of};
+use super::found::{SHORT_ID, interim_name, is_running, name_of, number_of};
 use super::up::{Making, Recreate};
 use crate::service::{Other, Service};
-
-/// Letters of an id that begin the name of a container until the old one is gone.
-const SHORT_ID: usize = 12;
 
 impl Making<'_> {
     /// Brings the containers of a service to their number and state.
@@ -19,6 +16,7 @@ impl Making<'_> {
         let scale = usize::try_from(service.scale).unwrap_or(usize::MAX);
         let kept = existing.len().min(scale);
         for surplus in &existing[kept..] {
+            self.discard_successor(surplus);
             self.remove(surplus, Vec::new());
         }
         let existing = &existing[..kept];
@@ -27,7 +25,9 @@ impl Making<'_> {
             || (self.shares_renewed(service) && self.options.recreate != Recreate::Never);
         let is_old = |container: &&&ContainerSummary| {
             self.options.recreate != Recreate::Never
-                && (forced || self.has_changed(service, container, &hash))
+                && (forced
+                    || self.found.successor_of(container).is_some()
+                    || self.has_changed(service, container, &hash))
         };
         let old: BTreeSet<&str> = existing
             .iter()
@@ -42,7 +42,7 @@ impl Making<'_> {
             names.push(if old.contains(container.id.as_str()) {
                 self.project.container_name(service, number_of(container).max(1))
             } else {
-                name_of(container).to_owned()
+                self.final_name(service, container).to_owned()
             });
         }
         let free: Vec<u32> = free.collect();
@@ -83,9 +83,53 @@ impl Making<'_> {
         others.any(|other| matches!(other, Other::Service(name) if self.renewed.contains(name)))
     }
 
+    /// Removes the successor that an interrupted `up` has left. It may lack files, and it shares the container's volumes.
+    fn discard_successor(&mut self, container: &ContainerSummary) -> Option<usize> {
+        let successor = self.found.successor_of(container)?;
+        let call = Call::Remove {
+            container: successor.id.clone(),
+            volumes: false,
+        };
+        Some(
+            self.plan
+                .add(format!("Container {}", name_of(successor)), call, Vec::new()),
+        )
+    }
+
+    /// The name of a container, or the one that an interrupted `up` was about to give it.
+    fn final_name<'a>(&self, service: &Service, container: &'a ContainerSummary) -> &'a str {
+        let wanted = self.project.container_name(service, number_of(container).max(1));
+        let is_free = self.found.containers.iter().all(|other| name_of(other) != wanted);
+        match interim_name(container) {
+            Some((_, name)) if name == wanted && is_free => name,
+            _ => name_of(container),
+        }
+    }
+
     fn keep(&mut self, service: &Service, container: &ContainerSummary, needs: &[usize]) {
-        let name = name_of(container).to_owned();
+        self.discard_successor(container);
+        let name = self.final_name(service, container).to_owned();
         let about = format!("Container {name}");
+        let mut after = needs.to_vec();
+        if name != name_of(container) {
+            let call = Call::Rename {
+                from: container.id.clone(),
+                to: name.clone(),
+            };
+            let renamed = self.plan.add(about.as_str(), call, Vec::new());
+            self.created
+                .entry(service.name.clone())
+                .or_default()
+                .push(renamed);
+            self.started
+                .entry(service.name.clone())
+                .or_default()
+                .push(renamed);
+            if container.state == "created" {
+                self.renewed.insert(service.name.clone());
+            }
+            after.push(renamed);
+        }
         let restarts =
             |(name, need): (&String, &crate::service::Need)| need.restart && self.renewed.contains(name);
         let call = if self.options.no_start {
@@ -97,7 +141,7 @@ impl Making<'_> {
         } else {
             return;
         };
-        let step = self.plan.add(about, call, needs.to_vec());
+        let step = self.plan.add(about, call, after);
         self.started.entry(service.name.clone()).or_default().push(step);
     }
 
@@ -118,7 +162,10 @@ impl Making<'_> {
         if !self.options.new_volumes {
             take_volumes(&mut request, old);
         }
+        let discarded = self.discard_successor(old);
+        let create = self.plan.steps.len();
         let made = self.make(service, &name, &interim, request);
+        self.plan.steps[create].after.extend(discarded);
         let gone = self.remove(old, vec![made]);
         let call = Call::Rename {
             from: interim,

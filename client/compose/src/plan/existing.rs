@@ -101,7 +101,10 @@ impl Plan {
         let needs = needs(found, project);
         let is_meant = |container: &&ContainerSummary| {
             let named = services.is_empty() || services.iter().any(|name| name == service_of(container));
-            named && (!is_one_off(container) || matches!(what, OnExisting::Kill | OnExisting::Remove { .. }))
+            let starts = matches!(what, OnExisting::Start | OnExisting::Restart);
+            named
+                && !(starts && found.is_abandoned(container))
+                && (!is_one_off(container) || matches!(what, OnExisting::Kill | OnExisting::Remove { .. }))
         };
         let containers: Vec<&ContainerSummary> = found.containers.iter().filter(is_meant).collect();
         let mut plan = Self::default();

@@ -6,6 +6,9 @@ use berth_wire::docker::{ContainerSummary, NetworkResource, VolumeResource};
 
 use crate::names;
 
+/// Letters of an id that begin the name of a container until the old one is gone.
+pub(crate) const SHORT_ID: usize = 12;
+
 /// What is there already.
 #[derive(Debug, Clone, Default)]
 pub struct Found {
@@ -42,6 +45,21 @@ pub(crate) fn name_of(container: &ContainerSummary) -> &str {
         .map_or(container.id.as_str(), |name| name.trim_start_matches('/'))
 }
 
+/// The short id of its predecessor and its final name, if a container has the name that `up` gives it first.
+pub(crate) fn interim_name(container: &ContainerSummary) -> Option<(&str, &str)> {
+    let is_id = |text: &str| text.len() == SHORT_ID && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // docker-compose renames the old one instead, with its own id.
+    name_of(container)
+        .split_once('_')
+        .filter(|(id, _)| is_id(id) && !container.id.starts_with(id))
+}
+
+/// Whether `up` has created `new` to replace `old`, and was interrupted before it removed that.
+fn is_successor(new: &ContainerSummary, old: &ContainerSummary) -> bool {
+    (new.state == "created" || is_unknown(new))
+        && interim_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
+}
+
 pub(crate) fn is_one_off(container: &ContainerSummary) -> bool {
     let label = container.labels.get(names::ONE_OFF);
     label.is_some_and(|text| text.eq_ignore_ascii_case("true"))
@@ -73,9 +91,20 @@ impl Found {
             })
     }
 
-    /// The containers of a service by their numbers, without those of `run`.
+    pub(crate) fn successor_of(&self, old: &ContainerSummary) -> Option<&ContainerSummary> {
+        self.containers.iter().find(|new| is_successor(new, old))
+    }
+
+    /// Whether a container must not start, since the one that it was to replace is still there.
+    pub(crate) fn is_abandoned(&self, new: &ContainerSummary) -> bool {
+        self.containers.iter().any(|old| is_successor(new, old))
+    }
+
+    /// The containers of a service by their numbers, without those of `run` and abandoned ones.
     pub(crate) fn of_service(&self, service: &str) -> Vec<&ContainerSummary> {
-        let own = |container: &&ContainerSummary| service_of(container) == service && !is_one_off(container);
+        let own = |container: &&ContainerSummary| {
+            service_of(container) == service && !is_one_off(container) && !self.is_abandoned(container)
+        };
         let mut all: Vec<&ContainerSummary> = self.containers.iter().filter(own).collect();
         all.sort_by_key(|container| number_of(container));
         all
