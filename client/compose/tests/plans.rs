@@ -106,6 +106,7 @@ impl Engine {
                         image_id: self.found.images[&request.config.image].clone(),
                         state: "created".to_owned(),
                         mounts: volumes.collect(),
+                        created: self.made.try_into().expect("a time"),
                         id,
                         ..ContainerSummary::default()
                     });
@@ -316,8 +317,21 @@ fn up_finishes_one_that_was_interrupted_at_any_step() {
         }
         engine.carry_out(&shop.up(&engine.found, &usual).expect("a plan"));
         assert_eq!(engine.found.containers.len(), 3, "after {done} steps");
+        let [web, side] = ["shop-web-1", "shop-side-1"].map(|name| engine.container(name).created);
+        assert!(web < side, "after {done} steps");
         for name in ["shop-db-1", "shop-web-1", "shop-side-1"] {
             assert_eq!(engine.container(name).state, "running", "after {done} steps");
         }
     }
+}
+
+#[test]
+fn a_container_that_never_ran_gets_its_files_before_its_start() {
+    let shop = project("services: {web: {image: web, configs: [site]}}\nconfigs: {site: {content: x}}\n");
+    let mut engine = Engine::with_images(&shop);
+    let mut plan = shop.up(&engine.found, &UpOptions::default()).expect("a plan");
+    plan.steps.truncate(plan.steps.len() - 2);
+    engine.carry_out(&plan);
+    let plan = shop.up(&engine.found, &UpOptions::default()).expect("a plan");
+    assert_eq!(steps(&plan), "Copying web-1, Starting web-1");
 }

@@ -27,6 +27,7 @@ impl Making<'_> {
             self.options.recreate != Recreate::Never
                 && (forced
                     || self.found.successor_of(container).is_some()
+                    || self.has_old_namespace(service, container)
                     || self.has_changed(service, container, &hash))
         };
         let old: BTreeSet<&str> = existing
@@ -83,6 +84,16 @@ impl Making<'_> {
         others.any(|other| matches!(other, Other::Service(name) if self.renewed.contains(name)))
     }
 
+    /// Whether an earlier `up` has replaced the container whose namespace it has joined.
+    fn has_old_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
+        service.shares.spaces.iter().flatten().any(|other| {
+            let Other::Service(name) = other else { return false };
+            // A cluster lists a moving container without a time.
+            let is_newer = |owner: &&ContainerSummary| (1..owner.created).contains(&container.created);
+            self.found.of_service(name).first().is_some_and(is_newer)
+        })
+    }
+
     /// Removes the successor that an interrupted `up` has left. It may lack files, and it shares the container's volumes.
     fn discard_successor(&mut self, container: &ContainerSummary) -> Option<usize> {
         let successor = self.found.successor_of(container)?;
@@ -135,6 +146,14 @@ impl Making<'_> {
         let call = if self.options.no_start {
             return;
         } else if !is_running(container) {
+            // The `up` that created it may have ended before these.
+            for file in service.uploads.iter().filter(|_| container.state == "created") {
+                let call = Call::Upload {
+                    container: container.id.clone(),
+                    file: Box::new(file.clone()),
+                };
+                after = vec![self.plan.add(about.as_str(), call, after)];
+            }
             Call::Start(name)
         } else if service.depends_on.iter().any(restarts) {
             Call::Restart(name)

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::find::{is_stray, require_unshared_id};
 use super::head::Head;
+use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::status::is_reported;
 use crate::error::ClusterError;
@@ -293,6 +294,7 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         // An outdated view could take the name for another container, or for none, which is a success to `rm -f`.
         let here = self.engines.local().container(reference).await.ok().flatten();
+        let here = here.filter(|here| !is_short_id(reference) || here.name == format!("/{reference}"));
         if here.is_none_or(|here| self.agent.records.get(&here.id).is_some()) {
             self.store.require_majority("container", reference).await?;
         }
