@@ -326,12 +326,16 @@ fn up_finishes_one_that_was_interrupted_at_any_step() {
 }
 
 #[test]
-fn a_container_that_never_ran_gets_its_files_before_its_start() {
+fn a_successor_that_may_lack_its_files_is_created_again() {
     let shop = project("services: {web: {image: web, configs: [site]}}\nconfigs: {site: {content: x}}\n");
     let mut engine = Engine::with_images(&shop);
     let mut plan = shop.up(&engine.found, &UpOptions::default()).expect("a plan");
     plan.steps.truncate(plan.steps.len() - 2);
     engine.carry_out(&plan);
+    engine.container("shop-web-1").names = vec!["/0123456789ab_shop-web-1".to_owned()];
     let plan = shop.up(&engine.found, &UpOptions::default()).expect("a plan");
-    assert_eq!(steps(&plan), "Copying web-1, Starting web-1");
+    assert!(
+        steps(&plan).starts_with("Creating web-1, Copying web-1, Removing"),
+        "{plan}"
+    );
 }

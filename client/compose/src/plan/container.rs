@@ -27,7 +27,8 @@ impl Making<'_> {
             self.options.recreate != Recreate::Never
                 && (forced
                     || self.found.successor_of(container).is_some()
-                    || self.has_old_namespace(service, container)
+                    || self.shares_replaced(service, container)
+                    || may_lack_files(service, container)
                     || self.has_changed(service, container, &hash))
         };
         let old: BTreeSet<&str> = existing
@@ -84,14 +85,21 @@ impl Making<'_> {
         others.any(|other| matches!(other, Other::Service(name) if self.renewed.contains(name)))
     }
 
-    /// Whether an earlier `up` has replaced the container whose namespace it has joined.
-    fn has_old_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
-        service.shares.spaces.iter().flatten().any(|other| {
-            let Other::Service(name) = other else { return false };
-            // A cluster lists a moving container without a time.
-            let is_newer = |owner: &&ContainerSummary| (1..owner.created).contains(&container.created);
-            self.found.of_service(name).first().is_some_and(is_newer)
-        })
+    /// Whether an earlier `up` has replaced the container whose namespace or volumes it has.
+    fn shares_replaced(&self, service: &Service, container: &ContainerSummary) -> bool {
+        let volumes = service.shares.volumes.iter().map(|(other, _)| other);
+        service
+            .shares
+            .spaces
+            .iter()
+            .flatten()
+            .chain(volumes)
+            .any(|other| {
+                let Other::Service(name) = other else { return false };
+                // A cluster lists a moving container without a time.
+                let is_newer = |owner: &&ContainerSummary| (1..owner.created).contains(&container.created);
+                self.found.of_service(name).first().is_some_and(is_newer)
+            })
     }
 
     /// Removes the successor that an interrupted `up` has left. It may lack files, and it shares the container's volumes.
@@ -146,14 +154,6 @@ impl Making<'_> {
         let call = if self.options.no_start {
             return;
         } else if !is_running(container) {
-            // The `up` that created it may have ended before these.
-            for file in service.uploads.iter().filter(|_| container.state == "created") {
-                let call = Call::Upload {
-                    container: container.id.clone(),
-                    file: Box::new(file.clone()),
-                };
-                after = vec![self.plan.add(about.as_str(), call, after)];
-            }
             Call::Start(name)
         } else if service.depends_on.iter().any(restarts) {
             Call::Restart(name)
@@ -266,6 +266,11 @@ impl Making<'_> {
             .add(format!("Container {name}"), Call::Start(name.to_owned()), after);
         self.started.entry(service.name.clone()).or_default().push(step);
     }
+}
+
+/// Whether the `up` that created a successor may have ended before it copied the files in.
+fn may_lack_files(service: &Service, container: &ContainerSummary) -> bool {
+    !service.uploads.is_empty() && container.state == "created" && interim_name(container).is_some()
 }
 
 /// Volumes without a name go over to the new container: what is in them would be lost otherwise.
