@@ -7,6 +7,7 @@ use berth_wire::docker::{ContainerSummary, CreateRequest};
 use super::Call;
 use super::found::{SHORT_ID, interim_name, is_running, name_of, number_of};
 use super::up::{Making, Recreate};
+use crate::names::HOST;
 use crate::service::{Other, Service};
 
 impl Making<'_> {
@@ -27,7 +28,7 @@ impl Making<'_> {
             self.options.recreate != Recreate::Never
                 && (forced
                     || self.found.successor_of(container).is_some()
-                    || self.shares_replaced(service, container)
+                    || self.has_old_namespace(service, container)
                     || may_lack_files(service, container)
                     || self.has_changed(service, container, &hash))
         };
@@ -85,21 +86,16 @@ impl Making<'_> {
         others.any(|other| matches!(other, Other::Service(name) if self.renewed.contains(name)))
     }
 
-    /// Whether an earlier `up` has replaced the container whose namespace or volumes it has.
-    fn shares_replaced(&self, service: &Service, container: &ContainerSummary) -> bool {
-        let volumes = service.shares.volumes.iter().map(|(other, _)| other);
-        service
-            .shares
-            .spaces
-            .iter()
-            .flatten()
-            .chain(volumes)
-            .any(|other| {
-                let Other::Service(name) = other else { return false };
-                // A cluster lists a moving container without a time.
-                let is_newer = |owner: &&ContainerSummary| (1..owner.created).contains(&container.created);
-                self.found.of_service(name).first().is_some_and(is_newer)
-            })
+    /// Whether an earlier `up` has replaced the container whose namespace it has joined.
+    fn has_old_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
+        // During a move a cluster lists them on two hosts, or without a time.
+        let is_newer = |owner: &&ContainerSummary| {
+            owner.labels.get(HOST) == container.labels.get(HOST)
+                && (1..owner.created).contains(&container.created)
+        };
+        service.shares.spaces.iter().flatten().any(|other| {
+            matches!(other, Other::Service(name) if self.found.of_service(name).first().is_some_and(is_newer))
+        })
     }
 
     /// Removes the successor that an interrupted `up` has left. It may lack files, and it shares the container's volumes.

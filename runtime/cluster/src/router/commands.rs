@@ -72,7 +72,8 @@ impl Router {
         let host = view.hosts.get(host).map_or("this host", |host| &host.name);
         ClusterError::unavailable(format!(
             "the container was {done} on {host}, but the cluster's store has not recorded that, so a move to another host may \
-             undo it. Repeat the command, by id after a rename, when berth hosts shows the hosts as ready. A host's own socket works without the store"
+             undo it. Repeat the command, by id after a rename, when berth hosts shows the hosts as ready. A host's own socket \
+             works without the store"
         ))
     }
 
