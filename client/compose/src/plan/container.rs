@@ -103,7 +103,8 @@ impl Making<'_> {
         let successor = self.found.successor_of(container)?;
         let call = Call::Remove {
             container: successor.id.clone(),
-            volumes: false,
+            // Its own anonymous volumes were never used. Those that it has taken over have names, and stay.
+            volumes: successor.state == "created",
         };
         Some(
             self.plan
