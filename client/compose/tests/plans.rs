@@ -339,3 +339,32 @@ fn a_successor_that_may_lack_its_files_is_created_again() {
         "{plan}"
     );
 }
+
+#[test]
+fn a_recreation_keeps_an_anonymous_volume_with_options_or_is_refused() {
+    let shop = project(
+        "services: {db: {image: db, volumes: [{type: volume, target: /data, volume: {nocopy: true}}]}}\n",
+    );
+    let forced = UpOptions {
+        recreate: Recreate::Always,
+        ..UpOptions::default()
+    };
+    let mut engine = Engine::with_images(&shop);
+    engine.carry_out(&shop.up(&engine.found, &forced).expect("a plan"));
+    engine.container("shop-db-1").mounts.push(MountPoint {
+        kind: "volume".to_owned(),
+        name: "a".repeat(64),
+        destination: "/data".to_owned(),
+        ..MountPoint::default()
+    });
+    let plan = shop.up(&engine.found, &forced).expect("a plan");
+    let Call::CreateContainer { request, .. } = &plan.steps[0].call else {
+        panic!("{plan}")
+    };
+    let mounts = request.host_config.mounts.as_ref().expect("mounts");
+    assert_eq!(mounts[0].source, "a".repeat(64));
+
+    "unknown".clone_into(&mut engine.container("shop-db-1").state);
+    let error = shop.up(&engine.found, &forced).expect_err("an error");
+    assert!(error.to_string().contains("does not respond"), "{error}");
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::docker::{ContainerSummary, CreateRequest};
 
 use super::Call;
-use super::found::{SHORT_ID, interim_name, is_running, name_of, number_of};
+use super::found::{SHORT_ID, interim_name, is_running, is_unknown, name_of, number_of};
 use super::up::{Making, Recreate};
 use crate::names::HOST;
 use crate::service::{Other, Service};
@@ -177,6 +177,9 @@ impl Making<'_> {
         let mut request = self.request(service, number);
         if !self.options.new_volumes {
             take_volumes(&mut request, old);
+            if is_unknown(old) {
+                self.on_silent_host = Some(name.clone());
+            }
         }
         let discarded = self.discard_successor(old);
         let create = self.plan.steps.len();
@@ -272,6 +275,16 @@ fn may_lack_files(service: &Service, container: &ContainerSummary) -> bool {
 
 /// Volumes without a name go over to the new container: what is in them would be lost otherwise.
 fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary) {
+    for mount in request.host_config.mounts.iter_mut().flatten() {
+        let target = mount.target.trim_end_matches('/');
+        let before = old
+            .mounts
+            .iter()
+            .find(|before| before.destination.trim_end_matches('/') == target && is_anonymous(&before.name));
+        if let Some(before) = before.filter(|_| mount.kind == "volume" && mount.source.is_empty()) {
+            mount.source.clone_from(&before.name);
+        }
+    }
     let binds = request.host_config.binds.get_or_insert_default();
     let mounts = request.host_config.mounts.iter().flatten();
     let mounted: BTreeSet<String> = binds

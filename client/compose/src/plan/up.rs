@@ -63,6 +63,8 @@ pub(super) struct Making<'a> {
     pub(super) names: BTreeMap<String, Vec<String>>,
     /// Services whose containers are new.
     pub(super) renewed: BTreeSet<String>,
+    /// A container that is to be recreated with anonymous volumes that nobody can list.
+    pub(super) on_silent_host: Option<String>,
     /// The steps that wait for services.
     awaited: BTreeMap<(String, &'static str), Vec<usize>>,
 }
@@ -89,6 +91,12 @@ impl Project {
             if let Some(service) = scaled.services.get(&name) {
                 making.service(service);
             }
+        }
+        if let Some(name) = &making.on_silent_host {
+            return Err(ComposeError::Asked(format!(
+                "{name} is on a host that does not respond, and may have anonymous volumes there: wait for that host, or \
+                 remove the container with rm -f to go on without them"
+            )));
         }
         if options.wait {
             for name in &wanted {
@@ -140,6 +148,7 @@ impl<'a> Making<'a> {
             started: BTreeMap::new(),
             names: BTreeMap::new(),
             renewed: BTreeSet::new(),
+            on_silent_host: None,
             awaited: BTreeMap::new(),
         }
     }
