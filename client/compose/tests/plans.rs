@@ -368,3 +368,38 @@ fn a_recreation_keeps_an_anonymous_volume_with_options_or_is_refused() {
     let error = shop.up(&engine.found, &forced).expect_err("an error");
     assert!(error.to_string().contains("does not respond"), "{error}");
 }
+
+#[test]
+fn a_recreation_takes_no_inherited_volume_and_removes_none_of_others() {
+    let shop = project(
+        "services: {db: {image: db, volumes: [/data]}, backup: {image: db, volumes_from: ['db:ro']}}\n",
+    );
+    let mut options = UpOptions {
+        recreate: Recreate::Always,
+        ..UpOptions::default()
+    };
+    let mut engine = Engine::with_images(&shop);
+    engine.carry_out(&shop.up(&engine.found, &options).expect("a plan"));
+    let mounts = engine.container("shop-db-1").mounts.clone();
+    engine.container("shop-backup-1").mounts = mounts;
+    for step in shop.up(&engine.found, &options).expect("a plan").steps {
+        if let Call::CreateContainer { name, request } = step.call {
+            assert_eq!(
+                request.host_config.binds.is_some(),
+                name.ends_with("db-1"),
+                "{name}"
+            );
+        }
+    }
+
+    (options.new_volumes, options.remove_orphans) = (true, true);
+    options.scale.insert("db".to_owned(), 0);
+    let plan = project("services: {db: {image: db}}\n")
+        .up(&engine.found, &options)
+        .expect("a plan");
+    let removals = plan
+        .steps
+        .iter()
+        .filter(|step| matches!(step.call, Call::Remove { volumes: false, .. }));
+    assert_eq!(removals.count(), 2, "{plan}");
+}

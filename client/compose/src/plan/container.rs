@@ -18,7 +18,7 @@ impl Making<'_> {
         let kept = existing.len().min(scale);
         for surplus in &existing[kept..] {
             self.discard_successor(surplus);
-            self.remove(surplus, Vec::new());
+            self.remove(surplus, false, Vec::new());
         }
         let existing = &existing[..kept];
         let hash = self.project.hash(service);
@@ -176,7 +176,7 @@ impl Making<'_> {
         let interim = format!("{short}_{name}");
         let mut request = self.request(service, number);
         if !self.options.new_volumes {
-            take_volumes(&mut request, old);
+            take_volumes(&mut request, old, &self.inherited(service));
             if is_unknown(old) {
                 self.on_silent_host = Some(name.clone());
             }
@@ -185,7 +185,7 @@ impl Making<'_> {
         let create = self.plan.steps.len();
         let made = self.make(service, &name, &interim, request);
         self.plan.steps[create].after.extend(discarded);
-        let gone = self.remove(old, vec![made]);
+        let gone = self.remove(old, self.options.new_volumes, vec![made]);
         let call = Call::Rename {
             from: interim,
             to: name.clone(),
@@ -196,6 +196,22 @@ impl Making<'_> {
             .or_default()
             .push(renamed);
         self.start(service, &name, renamed, needs);
+    }
+
+    /// The volumes of the services in `volumes_from`. They come that way again, with their modes.
+    fn inherited(&self, service: &Service) -> BTreeSet<&str> {
+        let mut names = BTreeSet::new();
+        for (other, _) in &service.shares.volumes {
+            if let Other::Service(other) = other {
+                let mounts = self
+                    .found
+                    .of_service(other)
+                    .into_iter()
+                    .flat_map(|owner| &owner.mounts);
+                names.extend(mounts.map(|mount| mount.name.as_str()));
+            }
+        }
+        names
     }
 
     fn request(&self, service: &Service, number: u32) -> CreateRequest {
@@ -274,7 +290,7 @@ fn may_lack_files(service: &Service, container: &ContainerSummary) -> bool {
 }
 
 /// Volumes without a name go over to the new container: what is in them would be lost otherwise.
-fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary) {
+fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary, inherited: &BTreeSet<&str>) {
     for mount in request.host_config.mounts.iter_mut().flatten() {
         let target = mount.target.trim_end_matches('/');
         let before = old
@@ -299,7 +315,9 @@ fn take_volumes(request: &mut CreateRequest, old: &ContainerSummary) {
         .iter()
         .filter(|mount| mount.kind == "volume" && is_anonymous(&mount.name))
     {
-        if !mounted.contains(mount.destination.trim_end_matches('/')) {
+        if !mounted.contains(mount.destination.trim_end_matches('/'))
+            && !inherited.contains(mount.name.as_str())
+        {
             binds.push(format!("{}:{}", mount.name, mount.destination));
             request.config.volumes.remove(&mount.destination);
         }

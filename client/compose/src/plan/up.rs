@@ -224,7 +224,7 @@ impl Making<'_> {
             .collect();
         if self.options.remove_orphans {
             let what = OnExisting::Remove {
-                volumes: self.options.new_volumes,
+                volumes: false,
                 stop: true,
             };
             self.plan.each(&orphans, &needs(self.found, None), what);
@@ -238,7 +238,7 @@ impl Making<'_> {
     }
 
     /// Stops and removes a container; gives the last step.
-    pub(super) fn remove(&mut self, container: &ContainerSummary, after: Vec<usize>) -> usize {
+    pub(super) fn remove(&mut self, container: &ContainerSummary, volumes: bool, after: Vec<usize>) -> usize {
         let about = format!("Container {}", name_of(container));
         let mut after = after;
         if is_running(container) {
@@ -249,7 +249,7 @@ impl Making<'_> {
         }
         let call = Call::Remove {
             container: container.id.clone(),
-            volumes: self.options.new_volumes,
+            volumes,
         };
         self.plan.add(about, call, after)
     }

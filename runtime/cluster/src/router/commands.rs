@@ -180,18 +180,14 @@ impl Router {
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
-        let route = self
-            .change((host, &id), head.with_segment(1, &id), body, "updated")
-            .await?;
-        if matches!(route, Route::Respond(..)) {
-            self.require_not_replaced(reference, &id)?;
-        }
-        Ok(route)
+        self.change(reference, (host, &id), head.with_segment(1, &id), body, "updated")
+            .await
     }
 
     /// Sends a request that changes the settings or the networks of a container.
     pub(super) async fn change(
         &self,
+        reference: &str,
         (host, id): (String, &str),
         target: String,
         body: &[u8],
@@ -207,7 +203,8 @@ impl Router {
             .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported((&host, id), done, is_reported).await?;
+            self.until_reported(reference, (&host, id), done, is_reported)
+                .await?;
         }
         Ok(respond(&response))
     }
@@ -228,7 +225,8 @@ impl Router {
             .send(&host, (Method::DELETE, &target), &Value::Null, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported((&host, &id), "unlinked", is_reported).await?;
+            self.until_reported(reference, (&host, &id), "unlinked", is_reported)
+                .await?;
         }
         Ok(respond(&response))
     }
@@ -252,8 +250,8 @@ impl Router {
             let is_known = |seen: &ContainerInspect, status: &ContainerStatus| {
                 status.run_state == RunState::Running || !seen.state.running
             };
-            self.until_reported((&host, &id), "started", is_known).await?;
-            self.require_not_replaced(reference, &id)?;
+            self.until_reported(reference, (&host, &id), "started", is_known)
+                .await?;
         }
         Ok(respond(&response))
     }
@@ -261,12 +259,14 @@ impl Router {
     /// Waits until the store's report agrees with the engine. That is asked again and again: other clients change things too.
     async fn until_reported(
         &self,
+        reference: &str,
         (host, id): (&str, &str),
         done: &str,
         agrees: impl Fn(&ContainerInspect, &ContainerStatus) -> bool,
     ) -> Result<(), ClusterError> {
         let reported = async {
             self.store.catch_up(id).await;
+            self.require_not_replaced(reference, id)?;
             loop {
                 let seen = self.engines.on(host).container(id).await;
                 let seen = seen.map_err(|_| self.unrecorded(host, done))?;

@@ -116,6 +116,12 @@ impl Router {
         let was_stray = is_stray(&self.store.snapshot(), &host, &id);
         self.claim(name).await?;
         let renamed = async {
+            // The claim has brought the view up to date.
+            if self.find_container(reference).await?.1 != id {
+                return Err(ClusterError::Conflict(format!(
+                    "{reference} means another container now: repeat the command"
+                )));
+            }
             self.check_name(name, Some(&id)).await?;
             let response = self
                 .engines

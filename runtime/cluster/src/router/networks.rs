@@ -46,7 +46,7 @@ impl Router {
             self.check_network_host(network, &host, reference).await?;
         }
         if host == self.identity.id {
-            return self.change((host, &id), target, body, done).await;
+            return self.change(reference, (host, &id), target, body, done).await;
         }
         let engine = self.engines.on(&host);
         if id != reference && engine.container(reference).await?.is_none() {
@@ -71,7 +71,7 @@ impl Router {
             ensure_network(&self.agent, &host, network_id, &network_body(&here), keeps_subnet).await?;
             remove_if_unused(&self.agent, network_id).await;
         }
-        self.change((host, &id), target, body, done).await
+        self.change(reference, (host, &id), target, body, done).await
     }
 
     /// Refuses a network that is neither on the container's host nor here, but on another host: `network ls` shows it.
