@@ -123,7 +123,6 @@ impl Making<'_> {
     }
 
     fn keep(&mut self, service: &Service, container: &ContainerSummary, needs: &[usize]) {
-        self.discard_successor(container);
         let name = self.final_name(service, container).to_owned();
         let about = format!("Container {name}");
         let mut after = needs.to_vec();
