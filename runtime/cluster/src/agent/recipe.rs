@@ -17,6 +17,8 @@ type Networks = BTreeMap<String, Value>;
 pub(super) struct Changes {
     /// Members of `HostConfig`.
     pub(super) host_config: Value,
+    /// Apart from those, which older builds compare as a whole.
+    pub(super) blkio_weight: Option<Value>,
     /// The networks that it is in, by their names.
     pub(super) endpoints: BTreeMap<String, Value>,
     /// The same networks.
@@ -38,6 +40,9 @@ impl Changes {
     pub(super) fn apply(&self, body: &mut Value, requested: &Networks, keeps_ports: bool) {
         for (name, value) in self.host_config.as_object().into_iter().flatten() {
             body["HostConfig"][name] = value.clone();
+        }
+        if let Some(weight) = &self.blkio_weight {
+            body["HostConfig"]["BlkioWeight"] = weight.clone();
         }
         self.apply_networks(body, requested);
         let asked = body
@@ -122,6 +127,7 @@ mod tests {
     fn a_copy_has_what_clients_have_changed() {
         let changes = Changes {
             host_config: json!({ "Memory": 7 }),
+            blkio_weight: None,
             endpoints: [("back".to_owned(), json!({ "Aliases": ["db"] }))].into(),
             networks: BTreeMap::new(),
             links: None,

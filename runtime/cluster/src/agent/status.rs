@@ -11,7 +11,7 @@ use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
 use super::recipe::{Changes, alias};
 
 /// What `docker update` changes.
-const UPDATED: [&str; 12] = [
+const UPDATED: [&str; 11] = [
     "RestartPolicy",
     "Memory",
     "MemorySwap",
@@ -23,7 +23,6 @@ const UPDATED: [&str; 12] = [
     "CpusetCpus",
     "CpusetMems",
     "PidsLimit",
-    "BlkioWeight",
 ];
 
 /// `networks` has the bodies that create the container's networks, by their ids.
@@ -54,6 +53,7 @@ pub(super) fn status_of(
     let known = networks_of(seen).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
     let changes = Changes {
         host_config: pick(&json!(seen.host_config), &UPDATED),
+        blkio_weight: Some(seen.host_config.blkio_weight.into()),
         endpoints: endpoints(seen),
         networks: known.collect(),
         ports: chosen.clone(),
@@ -106,10 +106,11 @@ fn health(seen: &ContainerInspect) -> Health {
 /// Whether a report has everything that `docker update`, `rm --link`, `network connect` and `disconnect` have changed of a container.
 pub(crate) fn is_reported(seen: &ContainerInspect, observed: &ContainerStatus) -> bool {
     let aliases = seen.host_config.links.iter().flatten().map(|link| alias(link));
-    let config = json!(seen.host_config);
-    // Older versions report fewer fields.
-    let reported = observed.changes["host_config"].as_object();
-    reported.is_some_and(|fields| fields.iter().all(|(name, value)| config[name] == *value))
+    observed.changes["host_config"] == pick(&json!(seen.host_config), &UPDATED)
+        && observed
+            .changes
+            .get("blkio_weight")
+            .is_none_or(|weight| *weight == seen.host_config.blkio_weight)
         && observed.changes["links"]
             .as_array()
             .is_none_or(|links| links.iter().filter_map(Value::as_str).eq(aliases))
@@ -151,15 +152,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn updates_are_reported_as_far_as_the_host_knows_their_fields() {
+    fn a_weight_is_awaited_only_from_hosts_that_report_it() {
         let mut seen = ContainerInspect::default();
         let mut status = status_of(&seen, &Request::default(), &BTreeMap::new());
         assert!(is_reported(&seen, &status));
         seen.host_config.blkio_weight = 300;
         assert!(!is_reported(&seen, &status));
-        let fields = status.changes["host_config"].as_object_mut().expect("fields");
-        assert_eq!(fields.len(), UPDATED.len());
-        fields.remove("BlkioWeight");
+        status
+            .changes
+            .as_object_mut()
+            .expect("fields")
+            .remove("blkio_weight");
         assert!(is_reported(&seen, &status));
     }
 }
