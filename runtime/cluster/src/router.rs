@@ -332,6 +332,15 @@ impl Router {
         }
     }
 
+    /// Whether this host has held its lease ever since the state that its view has.
+    fn had_lease(&self) -> bool {
+        self.agent.fencing.is_certain(&self.store.snapshot())
+    }
+
+    async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
+        self.store.require_majority(kind, name, self.had_lease()).await
+    }
+
     fn hosts(&self) -> Vec<Arc<HostDocument>> {
         let mut hosts = self.store.view.borrow().hosts.clone();
         // The view may not have synced yet.

@@ -73,12 +73,18 @@ impl ClusterStore {
         }
     }
 
-    /// Fails on a host that is cut off, which cannot know what a name means on other hosts.
-    pub(crate) async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
+    /// Fails on a host that is cut off, which cannot know what a name means on other hosts. Unless it `had_lease` ever
+    /// since the state of its view, that has to catch up first.
+    pub(crate) async fn require_majority(
+        &self,
+        kind: &str,
+        name: &str,
+        had_lease: bool,
+    ) -> Result<(), ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
         let read = async {
-            if self.has_majority_now().await {
+            if had_lease && self.has_majority_now().await {
                 return;
             }
             // A cut may end now, and the view has to catch up then.

@@ -42,7 +42,7 @@ impl Fencing {
     }
 
     /// Whether no container that this view has on this host can have failed over.
-    pub(super) fn is_certain(&self, view: &State) -> bool {
+    pub(crate) fn is_certain(&self, view: &State) -> bool {
         self.lease_clock().is_certain(view, since_boot())
     }
 

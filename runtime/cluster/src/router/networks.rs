@@ -148,7 +148,7 @@ impl Router {
         let name = &self.exact_network(&self.identity.id, name).await?;
         let has = |inventory: &Inventory| network_id_in(inventory, name).is_some();
         if self.engines.local().network(name).await?.is_none() {
-            self.store.require_majority("network", name).await?;
+            self.require_majority("network", name).await?;
         }
         let holders = self.holders(&format!("/networks/{}", encode(name)), has).await?;
         // A network keeps its id in a move, and the old host may still have its copy.

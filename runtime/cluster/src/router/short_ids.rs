@@ -73,7 +73,7 @@ impl Router {
             )));
         }
         let is_complete = view.is_known && silent.is_empty();
-        if !ids.is_empty() && !is_complete && !self.store.has_majority_now().await {
+        if !(ids.is_empty() || is_complete || self.had_lease() && self.store.has_majority_now().await) {
             return Err(ClusterError::unavailable(format!(
                 "the cluster's store does not respond, and {reference} may mean something else on a silent host: use \
                  {UNIQUE_DIGITS} digits of the id"

@@ -188,7 +188,7 @@ impl Router {
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }
-        self.store.require_majority("volume", name).await?;
+        self.require_majority("volume", name).await?;
         if let Location::Hosts(holders) = self.locate_volume(name).await?
             && holders.len() > 1
         {
@@ -212,7 +212,7 @@ impl Router {
         let host = match request["Name"].as_str().filter(|name| !name.is_empty()) {
             Some(name) => {
                 if !self.has_volume(name).await? {
-                    self.store.require_majority("volume", name).await?;
+                    self.require_majority("volume", name).await?;
                 }
                 self.find_volume(name).await?
             }
