@@ -1,14 +1,14 @@
 //! A large image whose way is slow and breaks in the middle, for a member on which clients watch all the time: it comes in
 //! the end, heartbeats do not wait behind it, nobody stands for election, and the watchers miss nothing without a word.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 
 use crate::berth;
 use crate::images_large::{INSTALLED, LOOK, Stop, fill, look_on, put, reign};
 use crate::nemesis::wished;
-use crate::recorder::{check, recorded};
+use crate::recorder::{Recording, check, recorded};
 
 /// The way to the receiver: eight megabytes a second.
 const KILOBITS: u32 = 64_000;
@@ -53,7 +53,7 @@ fn lost(cluster: &Cluster, at: usize) -> usize {
 }
 
 /// Heals the way, breaks it when the image is on it, and heals it again.
-fn cut_once(cluster: &Cluster, lan: &Lan, leader: usize, late: usize) {
+fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, late: usize) {
     let id = cluster.id(leader, late);
     let host = u8::try_from(late).unwrap();
     let (before, slow) = (sent(cluster, leader, &id), long_trips(cluster, leader, &id));
@@ -67,9 +67,11 @@ fn cut_once(cluster: &Cluster, lan: &Lan, leader: usize, late: usize) {
         "it was too fast"
     );
     let broken = lost(cluster, leader);
+    recording.is_slow.store(true, Ordering::Relaxed);
     until("a transfer that broke", INSTALLED, || {
         (lost(cluster, leader) > broken).then_some(())
     });
+    recording.is_slow.store(false, Ordering::Relaxed);
     lan.heal();
     until("an installed image", INSTALLED, || {
         cluster.log(late).contains("snapshot received").then_some(())
@@ -108,7 +110,9 @@ fn a_large_image_comes_after_a_cut_and_watchers_on_its_receiver_miss_nothing() {
         let (history, (looks, others)) = std::thread::scope(|scope| {
             let looking = scope.spawn(|| look_on(&[clients[0], clients[2]], &expected, &stop));
             let ending = Stop(&stop);
-            let history = recorded(&clients, 11, |_| cut_once(&cluster, &lan, leader, late));
+            let history = recorded(&clients, 11, |recording| {
+                cut_once(recording, &cluster, &lan, leader, late)
+            });
             drop(ending);
             (history, looking.join().unwrap())
         });

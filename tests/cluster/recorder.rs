@@ -199,6 +199,8 @@ pub(crate) struct Recording {
     watchers: Mutex<Vec<Watcher>>,
     stop: AtomicBool,
     pub(crate) given_up: AtomicBool,
+    /// The clients send few requests, while a test only waits for a timeout.
+    pub(crate) is_slow: AtomicBool,
 }
 
 impl Recording {
@@ -299,7 +301,8 @@ fn ask_on(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Asked>, Ve
         if recording.stopped() {
             break;
         }
-        keep_pace(&mut next, PACE);
+        let is_slow = recording.is_slow.load(Ordering::Relaxed);
+        keep_pace(&mut next, if is_slow { PACE * 25 } else { PACE });
         let key = format!("/h/{}", prng.below(KEYS));
         let call = choose(
             &mut prng,
@@ -371,6 +374,7 @@ pub(crate) fn recorded(clients: &[SocketAddr], seed: u64, faults: impl FnOnce(&A
         watchers: Mutex::default(),
         stop: AtomicBool::new(false),
         given_up: AtomicBool::new(false),
+        is_slow: AtomicBool::new(false),
     });
     clients.iter().for_each(|address| recording.joined(*address));
     let mut history = History {

@@ -12,7 +12,11 @@ use crate::{Bench, skipped};
 /// Starts one of each kind: plain, frozen, with a terminal, one that goes with its end, one that takes no signals.
 fn start_all(bench: &Bench) -> Vec<u32> {
     for (name, flags, command) in [
-        ("plain", &["-p", "127.0.0.1::80"][..], "sleep 1000"),
+        (
+            "plain",
+            &["-p", "127.0.0.1::80"][..],
+            "while echo attached; do sleep 0.2; done",
+        ),
         ("frozen", &[], "sleep 1000"),
         ("terminal", &["-t"], "sleep 1000"),
         ("brief", &["--rm"], "sleep 1000"),
@@ -98,8 +102,8 @@ fn all_kinds_of_containers_end_with_their_keeper_and_leave_nothing() {
                 &["exec", "many", "sh", "-c", "echo here; sleep 1000"],
             ),
         ];
-        until("the command in the container", PATIENCE, || {
-            clients[3].output().contains("here").then_some(())
+        until("the clients to be attached", PATIENCE, || {
+            (clients[0].output().contains("attached") && clients[3].output().contains("here")).then_some(())
         });
         let keeper = keeper_of(&bench, "plain");
         if engine_dies {
