@@ -204,12 +204,15 @@ fn make_node(
     stage: &Stage<'_>,
 ) -> Result<(), Errno> {
     let (parent, name) = path.parent(stage.root)?;
-    rustix::fs::mknodat(&parent, name, kind, mode, device)?;
+    // A later `chmodat` would follow a symlink that has replaced the node.
+    let umask = rustix::process::umask(Mode::empty());
+    let created = rustix::fs::mknodat(&parent, name, kind, mode, device);
+    rustix::process::umask(umask);
+    created?;
     if let Some((user, group)) = owner {
         rustix::fs::chownat(&parent, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
     }
-    // Whatever the mask is.
-    rustix::fs::chmodat(&parent, name, mode, AtFlags::empty())
+    Ok(())
 }
 
 fn symlink(text: &CStr, path: &InRoot, stage: &Stage<'_>) -> Result<(), Errno> {

@@ -4,7 +4,7 @@
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix::fs::{AtFlags, Mode, OFlags, mkdirat};
+use rustix::fs::{Mode, OFlags, mkdirat};
 use rustix::io::Errno;
 
 use super::{DIRECTORY_MODE, Links, open};
@@ -127,8 +127,11 @@ impl<'a> RelativePath<'a> {
             let end = self.end_of(start);
             let above = self.open(start.saturating_sub(1), OFlags::DIRECTORY)?;
             self.with(start, end, |name| match mkdirat(&above, name, mode) {
-                // Whatever the mask of the caller is.
-                Ok(()) => rustix::fs::chmodat(&above, name, mode, AtFlags::empty()),
+                // Overrides the umask. Not by name: a container that shares the volume may have swapped in a symlink.
+                Ok(()) => {
+                    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                    rustix::fs::fchmod(rustix::fs::openat(&above, name, flags, Mode::empty())?, mode)
+                }
                 Err(Errno::EXIST) => Ok(()),
                 Err(error) => Err(error),
             })?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat,
@@ -383,9 +383,7 @@ impl LayerDirectory {
         self.clear(name)?;
         mknodat(self.here(), name, kind, Mode::empty(), device)?;
         self.own(name, meta)?;
-        // Nobody else touches the layer: what has just been made is what the name means.
-        let mode = Mode::from_raw_mode(meta.mode);
-        Ok(rustix::fs::chmodat(self.here(), name, mode, AtFlags::empty())?)
+        set_node_mode(self.here().as_fd(), name, kind, Mode::from_raw_mode(meta.mode))
     }
 
     /// Sets what a directory has, when everything is in it.
@@ -457,4 +455,40 @@ fn open_directory(
     let mut flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     flags.set(OFlags::NOFOLLOW, resolve.contains(ResolveFlags::NO_SYMLINKS));
     openat2(from, path.join(&b'/').as_slice(), flags, Mode::empty(), resolve).map(Some)
+}
+
+/// Sets the mode of a device or FIFO. A running container may have replaced it with a symlink, which `chmodat` would follow to a
+/// host file.
+fn set_node_mode(parent: BorrowedFd<'_>, name: &[u8], kind: FileType, mode: Mode) -> Result<(), Problem> {
+    let node = openat(
+        parent,
+        name,
+        OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
+    if FileType::from_raw_mode(rustix::fs::fstat(&node)?.st_mode) != kind {
+        return Err("was replaced while it was unpacked".into());
+    }
+    Ok(rustix::fs::chmod(
+        format!("/proc/self/fd/{}", node.as_raw_fd()),
+        mode,
+    )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_symlink_in_place_of_a_fifo_is_not_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let parent = File::open(directory.path()).unwrap();
+        mknodat(&parent, "target", FileType::Fifo, Mode::empty(), 0).unwrap();
+        symlinkat("target", &parent, "link").unwrap();
+        for (name, expected) in [("link", (false, 0)), ("target", (true, 0o700))] {
+            let result = set_node_mode(parent.as_fd(), name.as_bytes(), FileType::Fifo, Mode::RWXU);
+            let mode = statat(&parent, "target", AtFlags::empty()).unwrap().st_mode & 0o777;
+            assert_eq!((result.is_ok(), mode), expected);
+        }
+    }
 }
