@@ -40,14 +40,14 @@ const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|ki
 fn main() -> ExitCode {
     let newest = std::env::var_os("BERTH_PEERS").map(PathBuf::from);
     let words: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(folder) = newest.clone().filter(|_| words != ["v3"]) {
+    if let Some(folder) = newest {
         berth_harness::take_peers_from(folder);
     }
     let done = match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => store::run().and_then(|()| containers::run(Part::All)),
         ["store"] => store::run(),
         ["watches"] => store::watches(),
-        ["v3"] => v3::run(newest.as_deref()),
+        ["v3"] => v3::run(),
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
         ["kills"] => cluster::kills(rounds(cluster::KILLS)),

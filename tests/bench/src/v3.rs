@@ -1,16 +1,15 @@
-//! The v3 API beside this host's etcd 3.4 and the newest etcd that packages bring: requests, events, memory, a lost leader.
+//! The v3 API beside the newest etcd that packages bring: requests, events, memory, a lost leader.
 
 mod grpc;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_etcd3::Message;
 use berth_etcd3::kv::{PutRequest, RangeRequest};
-use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, peer_version, take_peers_from};
+use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, peer_version};
 
 use crate::figures::{
     anonymous_mebibytes, cpu_seconds, mapped_code, median, resident_mebibytes, rounds, table, uncache,
@@ -76,8 +75,7 @@ impl Contender {
     }
 }
 
-/// `newest` is the folder with the newest peers; they are started last, since there is no way back to the host's.
-pub(crate) fn run(newest: Option<&Path>) -> anyhow::Result<()> {
+pub(crate) fn run() -> anyhow::Result<()> {
     println!(
         "# v3: 64-byte values, {CONNECTIONS} connections, {} s each, load by h2load -t1",
         seconds()
@@ -93,23 +91,20 @@ pub(crate) fn run(newest: Option<&Path>) -> anyhow::Result<()> {
         }
     };
     let mut all = vec![Contender::new("Berth".to_owned(), start, our_gaps(&berth)?)?];
-    for folder in [None].into_iter().chain(newest.map(Some)) {
-        folder.inspect(|folder| take_peers_from(folder.to_path_buf()));
-        let start = |scratch| {
-            let etcd = Etcd::start(&scratch);
-            Alone {
-                address: etcd.address(),
-                process: etcd.id(),
-                _member: Box::new(etcd),
-                scratch,
-            }
-        };
-        all.push(Contender::new(
-            format!("etcd {}", peer_version("etcd")),
-            start,
-            their_gaps()?,
-        )?);
-    }
+    let start = |scratch| {
+        let etcd = Etcd::start(&scratch);
+        Alone {
+            address: etcd.address(),
+            process: etcd.id(),
+            _member: Box::new(etcd),
+            scratch,
+        }
+    };
+    all.push(Contender::new(
+        format!("etcd {}", peer_version("etcd")),
+        start,
+        their_gaps()?,
+    )?);
     // In turns, since the speed of a shared machine changes from minute to minute.
     for (at, load) in LOADS.iter().enumerate() {
         for _ in 0..rounds(ROUNDS) {
