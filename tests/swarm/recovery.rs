@@ -172,3 +172,19 @@ fn a_member_without_its_data_serves_no_empty_store_and_is_replaced() {
     crate::expect_voters(&hosts, 3);
     expect_key(&hosts, 2, "kept", "yes");
 }
+
+#[test]
+fn lost_records_of_containers_are_recovered_from_the_store() {
+    let mut hosts = cluster(1);
+    let before = run_on(&hosts, 0, "kept");
+    expect_why(&hosts, 0, "kept", "placed on host0");
+    assert!(hosts.process(0).stop().success());
+    let records = hosts.path(0, "data/cluster/containers");
+    std::fs::remove_dir_all(&records).unwrap();
+    hosts.begin(0, "host0");
+    until("the record", PATIENCE, || {
+        std::fs::read_dir(&records).ok()?.next()?.ok()
+    });
+    expect_why(&hosts, 0, "kept", "placed on host0");
+    assert_eq!(pid(&hosts, 0, "kept"), before);
+}

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID;
-use berth_scheduler::{Container, Failure, Step};
+use berth_scheduler::{Container, Failure, State, Step};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -147,6 +147,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
             observer.follow(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
+            taken.extend(recover_records(&agent, &view).await);
             for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
                 let name = if let Step::Prefetch(image) = &step {
                     image.id.clone()
@@ -177,6 +178,33 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
         }
     }
+}
+
+/// Writes the missing records of containers that both the engine and the store have on this host, as after an old copy of the
+/// directory `cluster` was put back. Returns their ids: they must be observed again before any step.
+async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
+    let (strays, mut recovered) = (agent.strays.borrow().clone(), Vec::new());
+    for id in strays {
+        if let Some(container) = state.containers.get(&id)
+            && let Some(request) = &container.request
+            && container.is_settled()
+            && container.host() == Some(&agent.identity.id)
+            && agent.identity.as_agent().is_current(state)
+        {
+            match agent
+                .records
+                .add(&id, container, Arc::clone(&request.value))
+                .await
+            {
+                Ok(()) => agent.events.of_container(&id),
+                Err(error) => {
+                    tracing::warn!(container = id, reason = %error, "cannot recover the record of a container")
+                }
+            }
+            recovered.push(id);
+        }
+    }
+    recovered
 }
 
 async fn postpone() -> Outcome {

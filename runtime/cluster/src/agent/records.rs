@@ -69,8 +69,8 @@ impl Records {
                 Ok(record) if record.format <= FORMAT => drop(all.insert(id.to_owned(), record)),
                 Ok(_) | Err(_) => {
                     return Err(ClusterError::bad_request(format!(
-                        "{} is damaged, or was written by a newer berth: start that one, or delete the file, which leaves the \
-                         container to this host alone",
+                        "{} is damaged, or was written by a newer berth: start that one, or delete the file, which is then \
+                         recovered from the store",
                         folder.path(&name).display()
                     )));
                 }
