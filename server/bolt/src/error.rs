@@ -34,6 +34,12 @@ pub enum ReadError {
         /// What is wrong.
         reason: &'static str,
     },
+    /// etcd creates all its buckets at its first start.
+    #[error("it is damaged: the bucket {0} is missing")]
+    Bucket(&'static str),
+    /// Behind the compaction a database has every change.
+    #[error("it is damaged: changes before revision {0} are missing")]
+    Gap(i64),
     /// The pages are sound, but a record in them is not what etcd writes.
     #[error("the record \"{}\" of the bucket {bucket} is damaged", key.escape_ascii())]
     Record {

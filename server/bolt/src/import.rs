@@ -10,7 +10,8 @@ use crate::error::ReadError;
 use crate::export::Hashing;
 use crate::file::{Bucket, Reader};
 use crate::records::{
-    AUTH, ENABLED, FINISHED, KEY, LEASE, META, ROLES, SCHEDULED, Tables, USERS, Version, read_revision,
+    AUTH, AUTH_REVISION, ENABLED, FINISHED, KEY, LEASE, META, ROLES, SCHEDULED, Tables, USERS, Version,
+    read_revision,
 };
 
 /// A database is a multiple of this long, which tells whether a checksum follows it.
@@ -64,6 +65,13 @@ impl<R: Read + Seek> Import<R> {
         {
             return Err(ReadError::Foreign);
         }
+        // A changed name would read as an empty bucket, and so switch the users off.
+        if let Some(name) = [LEASE, AUTH, USERS, ROLES]
+            .into_iter()
+            .find(|name| !has_checksum && !buckets.contains_key(name.as_bytes()))
+        {
+            return Err(ReadError::Bucket(name));
+        }
         let mut import = Self {
             reader,
             buckets,
@@ -74,9 +82,19 @@ impl<R: Read + Seek> Import<R> {
         import.tables = import.read_tables()?;
         // A compaction may have left no version of the last revisions.
         let mut revision = import.tables.compacted.unwrap_or(1).max(1);
-        import.each(KEY, |key, _| {
-            read_revision(key).map(|(main, ..)| revision = revision.max(main))
+        let mut gap = None;
+        import.each(KEY, |key, value| {
+            let (main, ..) = read_revision(key)?;
+            // An empty record is a jump by `--bump-revision`.
+            if main.saturating_sub(revision) > 1 && !value.is_empty() {
+                gap.get_or_insert(main);
+            }
+            revision = revision.max(main);
+            Some(())
         })?;
+        if let Some(revision) = gap {
+            return Err(ReadError::Gap(revision));
+        }
         import.revision = revision;
         Ok(import)
     }
@@ -105,7 +123,7 @@ impl<R: Read + Seek> Import<R> {
             if key == ENABLED {
                 tables.is_guarded = [[0], [1]].iter().position(|flag| flag == value)? == 1;
             }
-            Some(())
+            [ENABLED, AUTH_REVISION].contains(&key).then_some(())
         })?;
         tables.leases = self.messages(LEASE)?;
         tables.users = self.messages(USERS)?;

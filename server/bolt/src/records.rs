@@ -28,7 +28,7 @@ const EMPTY: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 pub(crate) const SCHEDULED: &[u8] = b"scheduledCompactRev";
 pub(crate) const FINISHED: &[u8] = b"finishedCompactRev";
 pub(crate) const ENABLED: &[u8] = b"authEnabled";
-const AUTH_REVISION: &[u8] = b"authRevision";
+pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
 
 const TOMBSTONE: u8 = b't';
 

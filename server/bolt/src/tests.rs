@@ -167,6 +167,37 @@ fn damage_is_named() {
 }
 
 #[test]
+fn no_flipped_bit_in_the_head_of_a_page_loses_records_in_silence() {
+    let own = written(
+        &Tables {
+            compacted: Some(20),
+            ..Tables::default()
+        },
+        &puts(24, |_| 900),
+    );
+    for mut file in corpus("bolt").into_iter().map(|(_, file)| file).chain([own]) {
+        file.truncate(file.len() - 32);
+        let whole = read(&file, true).unwrap();
+        for at in (0..file.len()).step_by(4096).flat_map(|page| page + 8..page + 12) {
+            for bit in 0..8 {
+                file[at] ^= 1 << bit;
+                assert!(
+                    read(&file, true).ok().is_none_or(|found| found == whole),
+                    "byte {at}, bit {bit}"
+                );
+                file[at] ^= 1 << bit;
+            }
+        }
+    }
+    let mut versions = puts(5, |_| 1);
+    versions.remove(2);
+    assert!(matches!(
+        read(&written(&Tables::default(), &versions), false),
+        Err(ReadError::Gap(5))
+    ));
+}
+
+#[test]
 fn fuzz_any_file_is_read_or_refused() {
     let mut seeds: Vec<Vec<u8>> = corpus("bolt").into_iter().map(|(_, file)| file).collect();
     seeds.push(written(&Tables::default(), &puts(8, |_| 900)));

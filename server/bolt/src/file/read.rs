@@ -126,8 +126,23 @@ impl<R: Read + Seek> Reader<R> {
         if children.len() == 0 {
             return Err(damaged(page, "a branch is empty"));
         }
-        for child in children {
-            self.tree(long(child, 8), depth + 1, take)?;
+        let mut used = HEAD_BYTES * (1 + children.len());
+        for (number, child) in children.enumerate() {
+            let start = word(child, 0) as usize + HEAD_BYTES * (1 + number);
+            let key = node
+                .get(start..start + word(child, 4) as usize)
+                .filter(|_| start == used);
+            let key = key.ok_or(damaged(page, "an element lies outside of its place"))?;
+            used += key.len();
+            // A branch repeats the first key of each child.
+            let mut is_first_key = None;
+            self.tree(long(child, 8), depth + 1, &mut |entry| {
+                is_first_key.get_or_insert_with(|| entry.key == key);
+                take(entry)
+            })?;
+            if is_first_key != Some(true) {
+                return Err(damaged(page, "a child does not begin with its key"));
+            }
         }
         Ok(())
     }
@@ -208,13 +223,14 @@ fn leaf(page: u64, node: &[u8], take: &mut Take<'_>) -> Result<(), ReadError> {
         return Err(damaged(page, "it is neither a branch nor a leaf"));
     }
     let table = table(page, node)?;
-    // Elements that shared their bytes could make gigabytes out of one node.
+    // bbolt packs the elements behind the table. A gap shows that the count or a length has changed, and elements that shared their
+    // bytes could make gigabytes out of one node.
     let mut used = HEAD_BYTES + table.len();
     for (number, element) in table.chunks_exact(HEAD_BYTES).enumerate() {
         let [offset, key, value] = [4, 8, 12].map(|at| word(element, at) as usize);
         let start = offset.saturating_add(HEAD_BYTES + number * HEAD_BYTES);
         let end = start.saturating_add(key).saturating_add(value);
-        let both = node.get(start..end).filter(|_| start >= used);
+        let both = node.get(start..end).filter(|_| start == used);
         let both = both.ok_or(damaged(page, "an element lies outside of its place"))?;
         let (key, value) = both.split_at(key);
         used = end;
@@ -224,6 +240,10 @@ fn leaf(page: u64, node: &[u8], take: &mut Take<'_>) -> Result<(), ReadError> {
             key,
             value,
         })?;
+    }
+    // bbolt writes each node into zeros.
+    if node.iter().skip(used).any(|byte| *byte != 0) {
+        return Err(damaged(page, "it has bytes that belong to no element"));
     }
     Ok(())
 }
