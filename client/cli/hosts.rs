@@ -3,6 +3,7 @@
 mod machine;
 mod moving;
 
+use std::io::Read as _;
 use std::path::Path;
 
 use berth_wire::cluster::{Availability, HostRow, JoinRequest, SettingsChange, Strategy};
@@ -14,6 +15,9 @@ use crate::docker::containers::{client, each};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{note, print, print_line};
+
+/// What is read of a token on standard input.
+const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// Whoever types `up` beside one of these means something else as a rule.
 const COMPOSE_FILES: [&str; 4] = [
@@ -48,7 +52,17 @@ async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
             own.address
         )));
     }
-    if !is_in_one {
+    if args.new_authority {
+        let left_out = engine.replace_authority().await?;
+        note(
+            "the cluster has a new authority and a new token. Save a member's directory `cluster` again: later backups need it",
+        );
+        for name in left_out {
+            note(&format!(
+                "{name} did not respond and is locked out now. Run berth hosts rm {name} here; then berth leave --force and berth join there"
+            ));
+        }
+    } else if !is_in_one {
         if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
             return Err(Failure::usage(format!(
                 "berth up makes this host the first of a cluster. To start what is in {file}: berth compose up. If you mean the \
@@ -82,12 +96,17 @@ async fn up(global: &Global, args: &HostsUpArgs) -> Outcome {
 
 async fn join(global: &Global, args: JoinArgs) -> Outcome {
     let engine = client(global)?;
+    let join_token = if args.token == ["-"] {
+        std::io::read_to_string(std::io::stdin().take(MAX_TOKEN_BYTES))?
+    } else {
+        // It may have been copied in pieces.
+        args.token.concat()
+    };
     let request = JoinRequest {
         listen_addr: args.listen_addr,
         advertise_addr: args.advertise_addr,
         remote_addrs: args.remote_addr,
-        // It may have been copied in pieces.
-        join_token: args.token.concat(),
+        join_token,
         keep_keys: args.keep_keys,
         drop_keys: args.drop_keys,
     };
@@ -131,8 +150,7 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     let engine = client(global)?;
     match args.command {
         Some(HostsCommand::Rm { hosts, force }) => {
-            let remove = async |host: &str| engine.remove_host(host, force).await;
-            return each(global, &hosts, "removed", remove).await;
+            return remove_hosts(global, &hosts, force).await;
         }
         Some(HostsCommand::Label { name, labels }) => {
             engine.change_host(&name, &label_change(&labels)?).await?;
@@ -152,6 +170,9 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     }
     print(&table(&hosts))?;
     if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
+        if let Ok(Some(problem)) = engine.authority_problem().await {
+            note(&problem);
+        }
         note(
             "this host takes no writes, and the list may be out of date. It reaches no majority of the store's members, unless its \
              log names another cause",
@@ -169,6 +190,25 @@ async fn hosts(global: &Global, args: HostsArgs) -> Outcome {
     }
     say_what_two_can(&hosts);
     Ok(0)
+}
+
+async fn remove_hosts(global: &Global, names: &[String], force: bool) -> Outcome {
+    let engine = client(global)?;
+    let rows = engine.hosts().await.unwrap_or_default();
+    let remove = async |name: &str| {
+        engine.remove_host(name, force).await?;
+        let host = rows
+            .iter()
+            .find(|row| row.host.name == name)
+            .or_else(|| rows.iter().find(|row| row.host.id.starts_with(name)));
+        if host.is_some_and(|row| row.host.is_member) {
+            note(&format!(
+                "{name} had the key of the cluster's authority. If you do not trust that machine: berth up --new-authority"
+            ));
+        }
+        Ok(())
+    };
+    each(global, names, "removed", remove).await
 }
 
 fn label_change(words: &[String]) -> Result<SettingsChange, Failure> {

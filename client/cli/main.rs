@@ -63,6 +63,7 @@ fn main() {
         Some(help::manual::WORD) => help::manual::run(),
         _ => {}
     }
+    berth_exec::unmap_large_buffers();
     berth_wire::failure::explain_full_disks(daemon::inodes::lacking);
     complete::answer();
     let words: Vec<OsString> = std::env::args_os().collect();

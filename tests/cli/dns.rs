@@ -10,8 +10,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, Dns, Engine, Process, Scratch, Store, busybox_rootfs, free_port, need_root, own_network, srv_zone,
-    until,
+    Berth, Dns, Engine, Lan, Process, Scratch, Store, busybox_rootfs, free_port, need_root, own_network,
+    srv_zone, until,
 };
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RecordType};
@@ -319,4 +319,27 @@ fn other_names_are_asked_of_the_hosts_servers_and_services_of_nobody() {
         .unwrap();
     let resolved = String::from_utf8(resolved.stdout).unwrap();
     assert!(resolved.starts_with("192.0.2.9 "), "{resolved}");
+}
+
+#[test]
+fn the_default_port_is_on_loopback_and_other_machines_get_no_resolver() {
+    need_root();
+    let scratch = Scratch::new();
+    let lan = Lan::new(&scratch, 2);
+    let local = SocketAddr::from(([127, 0, 0, 1], 8600));
+    let public = SocketAddr::new(lan.address(0), 8600);
+    let (data, everywhere) = (scratch.join("store"), ["--listen-dns", "0.0.0.0:8600"]);
+    lan.on(0, || {
+        for (flags, wanted) in [(&[][..], [true, false]), (&["--dns-suffix", ""], [false, false])] {
+            let mut store = Store::start_in(&berth(), &data, flags);
+            let open = [local, public].map(|address| TcpStream::connect(address).is_ok());
+            assert_eq!(open, wanted, "{flags:?}");
+            store.stop();
+        }
+        let store = Store::start_in(&berth(), &data, &everywhere);
+        set(&store, "/services/web/80-tcp", "10.9.0.2:80");
+        wait(local, "web.berth.", &["10.9.0.2"]);
+        let other = lan.on(1, || ask_by_tcp(public, "other.test.", RecordType::A));
+        assert_eq!(other.metadata.response_code, ResponseCode::Refused);
+    });
 }

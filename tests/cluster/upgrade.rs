@@ -243,7 +243,7 @@ fn a_member_that_speaks_no_known_version_is_refused_with_the_reason_and_harms_no
         cluster.wait_all();
         let old = 2;
         cluster.stop(old);
-        let door = Door::open(&lan, u8::try_from(old).unwrap(), (4, 9));
+        let door = Door::open(&lan, u8::try_from(old).unwrap(), (90, 99));
         cluster.restart(old);
         until("calls in another version", LONGEST, || {
             (door.passed.load(Ordering::Relaxed) >= 2).then_some(())

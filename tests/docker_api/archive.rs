@@ -123,10 +123,13 @@ fn changes_are_listed_and_everything_is_exported() {
             "app",
             "sh",
             "-c",
-            "echo x > /tmp/new; echo y >> /etc/group; cd /www; echo > new; /bin/busybox rm index.html",
+            "echo x > /tmp/new; echo y >> /etc/group; cd /www; echo > new; /bin/busybox rm index.html; \
+             /bin/busybox ln -s ../www /tmp/link",
         ]);
         let diff = docker.ok(&["diff", "diffs"]);
+        assert!(!diff.contains("/tmp/link/"), "a link was followed:\n{diff}");
         for line in [
+            "A /tmp/link",
             "A /tmp/new",
             "C /etc",
             "C /etc/group",

@@ -1,6 +1,8 @@
 //! What a container sees of itself and of its host.
 
-use crate::Bench;
+use berth_harness::{Hosts, need_root};
+
+use crate::{Bench, berth, skipped};
 
 fn sh(bench: &Bench, flags: &[&str], script: &str) -> String {
     let line = [&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat();
@@ -64,7 +66,12 @@ fn every_namespace_is_its_own() {
             "{kind} is the host's: {inside}"
         );
     }
-    assert_eq!(sh(&bench, &[], "echo $$"), "1");
+    // Without `--userns-remap` its users are the host's.
+    let users = std::fs::read_link("/proc/thread-self/ns/user").unwrap();
+    assert_eq!(
+        sh(&bench, &[], "echo $$; busybox readlink /proc/self/ns/user"),
+        format!("1\n{}", users.display())
+    );
     assert_eq!(
         sh(&bench, &["--hostname", "box"], "hostname; cat /etc/hostname"),
         "box\nbox"
@@ -213,4 +220,24 @@ fn networks_none_and_host_are_what_they_say() {
     let bridge = sh(&bench, &[], "ip route; ip addr show eth0");
     assert!(bridge.contains("default via"), "{bridge}");
     bench.finish();
+}
+
+#[test]
+fn the_keys_are_reached_from_the_hosts_network_or_at_a_public_address() {
+    if skipped("the store of Berth") {
+        return;
+    }
+    need_root();
+    let listen = ["--listen-client", "127.0.0.1:2379,192.0.2.1:4001"];
+    let hosts = Hosts::start_with(&berth(), &[&listen[..]]);
+    let docker = hosts.docker(0).remove(0);
+    let script = "for at in 127.0.0.1:2379 192.0.2.1:2379 192.0.2.1:4001; do \
+                  wget -q -O /dev/null http://$at/v2/keys/ && echo $at; done; true";
+    for (network, wanted) in [
+        ("bridge", "192.0.2.1:4001"),
+        ("host", "127.0.0.1:2379\n192.0.2.1:4001"),
+    ] {
+        let reached = docker.ok(&["run", "--rm", "--network", network, "app", "sh", "-c", script]);
+        assert_eq!(reached, wanted, "{network}");
+    }
 }

@@ -27,7 +27,7 @@ const DEPTH: usize = 128;
 const TTL: u64 = 9_223_372_036;
 /// The largest form, in bytes; a larger one is 413.
 const LARGEST_FORM: usize = 3 << 19;
-/// Bytes of forms that are read at a time.
+/// Bytes of forms that a test announces.
 const FORMS: usize = 64 << 20;
 /// What is read of a body that means nothing; a longer one ends the connection.
 const IGNORED: usize = 256 << 10;
@@ -176,7 +176,7 @@ fn bodies_have_bounds() {
     }
 }
 
-/// A form that is announced and not sent. Leave to send it comes when it is accounted for.
+/// A form that is announced and not sent.
 fn announce(address: SocketAddr, bytes: usize) -> (TcpStream, String) {
     let mut socket = connect(address);
     let text = format!(
@@ -189,7 +189,7 @@ fn announce(address: SocketAddr, bytes: usize) -> (TcpStream, String) {
 }
 
 #[test]
-fn the_bytes_of_all_forms_have_a_bound() {
+fn forms_that_are_only_announced_block_no_write() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
@@ -206,12 +206,9 @@ fn the_bytes_of_all_forms_have_a_bound() {
         held.push(socket);
     }
     let small = put("/v2/keys/small", "v");
-    assert_eq!(status(address, small.as_bytes()), 503, "one byte more");
+    assert_eq!(status(address, small.as_bytes()), 201);
     assert_eq!(status(address, get_with("").as_bytes()), 200, "reads go on");
-    drop(held.pop());
-    until("room for one form", LIMIT, || {
-        (status(address, small.as_bytes()) == 201).then_some(())
-    });
+    drop(held);
 }
 
 /// Opens a watch; gives the status with it.

@@ -4,9 +4,12 @@
 
 mod clocks;
 mod disk;
+mod grpc;
 mod hostile;
 mod kills;
 mod limits;
+mod memory;
+mod memory_storm;
 mod one_host;
 mod raw;
 mod start;

@@ -1,10 +1,13 @@
 //! Hosts that join, and those that are turned away with the next step.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use berth_harness::{Hosts, need_root, run, until};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use berth_harness::{Hosts, Response, need_root, request, run, until};
 
-use crate::{PATIENCE, berth, expect_key, listed, put};
+use crate::{PATIENCE, berth, door, expect_key, listed, put, sleeper};
 
 fn token(hosts: &Hosts, at: u8, words: &[&str]) -> String {
     let line = hosts.berth(at, &[&["up"], words].concat()).ok().to_owned();
@@ -80,6 +83,13 @@ fn who_cannot_join_hears_why_and_may_try_again() {
         &["join", &old],
         "berth up on a host of the cluster prints a new one",
     );
+    // The right secret with another authority's fingerprint: the handshake fails, so the secret is not sent.
+    let mut foreign = BASE64_URL_SAFE_NO_PAD
+        .decode(new.strip_prefix("berth-").unwrap())
+        .unwrap();
+    foreign[1] ^= 1;
+    let foreign = format!("berth-{}", BASE64_URL_SAFE_NO_PAD.encode(foreign));
+    refused(&["join", &foreign], "is outdated or of another cluster");
     // moby/moby#27647: an address that no interface has is as good as the call from the other side says.
     refused(
         &["join", "--advertise-addr", "192.0.2.77", &new],
@@ -185,4 +195,67 @@ fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
     hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
     hosts.berth(1, &["join", &token]).ok();
     crate::expect_voters(&hosts, 3);
+}
+
+/// A request for one of the cluster's own keys, as the first host makes it.
+fn record(hosts: &Hosts, method: &str, key: &str, body: &str) -> Response {
+    let own = std::fs::read(hosts.path(0, "data/cluster/host.json")).unwrap();
+    let own: serde_json::Value = serde_json::from_slice(&own).unwrap();
+    let headers = [
+        ("Berth-Hosts-Key", own["key"].as_str().unwrap()),
+        ("Content-Type", "application/x-www-form-urlencoded"),
+    ];
+    let target = format!("/v2/keys/_berth/cluster/{key}");
+    let send = || {
+        request(
+            "127.0.0.1:2379".parse().unwrap(),
+            method,
+            &target,
+            &headers,
+            body.as_bytes(),
+        )
+    };
+    let response = hosts.lan.on(0, send).unwrap();
+    assert!(response.status < 300, "{}", response.text());
+    response
+}
+
+#[test]
+fn a_token_holds_for_a_day_after_it_was_printed_last() {
+    let hosts = crate::cluster(1);
+    let first = token(&hosts, 0, &[]);
+    let node = || record(&hosts, "GET", "tokens/join?quorum=true", "").json()["node"].clone();
+    let aged = format!("value={}&ttl=600", node()["value"].as_str().unwrap());
+    record(&hosts, "PUT", "tokens/join", &aged);
+    assert_eq!(token(&hosts, 0, &[]), first);
+    let left = node()["ttl"].as_u64().unwrap();
+    assert!(left.abs_diff(86_400) < 100, "{left} s");
+}
+
+#[test]
+fn secrets_are_for_root_alone_until_an_outdated_host_joins() {
+    let hosts = crate::cluster(1);
+    let started = sleeper(&door(&hosts, 0), "db", "-e PASSWORD=sesame4711");
+    let container = format!("containers/{}.json", started.ok());
+    for (name, secret) in [("ca-key.pem", "PRIVATE KEY"), (container.as_str(), "sesame4711")] {
+        let path = hosts.path(0, "data/cluster").join(name);
+        assert!(std::fs::read_to_string(&path).unwrap().contains(secret), "{name}");
+        assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600, "{name}");
+    }
+    let backup = || {
+        request(
+            "127.0.0.1:2379".parse().unwrap(),
+            "GET",
+            "/berth/backup",
+            &[],
+            b"",
+        )
+    };
+    let is_plain = || hosts.lan.on(0, backup).unwrap().text().contains("sesame4711");
+    assert!(!is_plain());
+    let outdated = r#"value={"format":1,"id":"01d","name":"old","address":"127.0.0.1","port":1}"#;
+    record(&hosts, "PUT", "hosts/01d", outdated);
+    until("a plain backup, and a warning", PATIENCE, || {
+        (is_plain() && hosts.log(0).contains("backups are not encrypted")).then_some(())
+    });
 }

@@ -98,6 +98,33 @@ fn sshd(operator: &Operator<'_>, lan: &Lan, at: u8) -> Process {
     sshd
 }
 
+fn expect_strict_checking(operator: &Operator<'_>, create: &str) {
+    let create = create.replace("-config config", "-config strict");
+    let line = format!(
+        "{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box"
+    );
+    operator.line(&line).refused("accept no unknown host key");
+}
+
+/// A wrapper logs the commands that ssh is given, which are in base64.
+fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
+    let wrap = r#"mkdir spy; printf '#!/bin/sh\necho "$*" >> %s/arguments; exec /usr/bin/ssh "$@"\n' "$PWD" > spy/ssh; chmod +x spy/ssh"#;
+    operator
+        .line(&format!(
+            "{wrap}; PATH=$PWD/spy:$PATH {create} --generic-ssh-key key box"
+        ))
+        .ok();
+    let commands = operator
+        .line("grep -oE '[A-Za-z0-9+/=]{200,}' arguments | base64 -d")
+        .stdout;
+    let token = operator.line("berth up | cut -c12-60");
+    assert!(
+        commands.contains("berth join")
+            && !commands.contains(token.ok())
+            && !commands.contains("storage=ssd")
+    );
+}
+
 /// docker/machine#1890: without a working key, create waited for ever.
 fn expect_failures(operator: &Operator<'_>, create: &str) {
     for (flags, said, step) in [
@@ -223,9 +250,9 @@ fn an_address_with_ssh_becomes_a_host_of_the_cluster() {
             data.display()
         ),
     );
+    expect_strict_checking(&operator, &create);
     expect_failures(&operator, &create);
-    let (time, made) = took(|| operator.line(&format!("{create} --generic-ssh-key key box")));
-    made.ok();
+    let (time, ()) = took(|| create_without_secrets_in_arguments(&operator, &create));
     println!("create took {time:?}");
     assert!(
         time < berth_harness::rounds(LONG, Duration::from_secs(30)),

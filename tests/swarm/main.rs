@@ -2,6 +2,8 @@
 //! off, lost, copied or turned away. The names of some tests say which public report they come from.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
 
+mod access;
+mod authority;
 mod coming;
 mod commands;
 mod copied_disk;
@@ -21,6 +23,7 @@ mod random;
 mod recovery;
 mod references;
 mod renewing;
+mod secrets;
 mod setup;
 mod singles;
 mod socket;

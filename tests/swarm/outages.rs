@@ -130,7 +130,11 @@ fn why_promises_no_fail_over_without_a_majority() {
 fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_removed() {
     let hosts = cluster(2);
     let docker = door(&hosts, 0);
-    only_on(&hosts, 1, || sleeper(&docker, "web", "--restart always")).ok();
+    docker.ok(&["network", "create", "site"]);
+    only_on(&hosts, 1, || {
+        sleeper(&docker, "web", "--restart always --network site")
+    })
+    .ok();
     expect_why(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
     until("the fail-over", PATIENCE, || {
@@ -152,6 +156,9 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
     docker
         .run(&["rm", "-f", &docker.inspect("web", "/Id")])
         .refused("an old copy of it on host1");
+    docker
+        .run(&["stop", &docker.inspect("web", "/Id")])
+        .refused("an old copy of it on host1");
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
     // It stays a copy while its host has no lease.
@@ -161,6 +168,11 @@ fn a_replaced_container_that_a_removed_host_brings_back_is_listed_and_can_be_rem
         (docker.run(&["rm", "-f", "web.host1"]).code == 0 && running_on(&hosts, 1).is_empty()).then_some(())
     });
     assert_eq!(running_on(&hosts, 0), ["web"]);
+    docker.ok(&["rm", "-f", "web"]);
+    docker.ok(&["network", "rm", "site"]);
+    hosts.docker(1)[0]
+        .run(&["network", "inspect", "site"])
+        .refused("not found");
 }
 
 #[test]

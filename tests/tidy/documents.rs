@@ -1,5 +1,6 @@
 //! Rules for the pages that people read.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::{expect_none, files, read, root};
@@ -93,4 +94,42 @@ fn the_architecture_names_files_that_exist() {
     }
     assert!(named > 20, "docs/ARCHITECTURE.md names only {named} files");
     expect_none("docs/ARCHITECTURE.md names files that are not there", &findings);
+}
+
+/// The names of all test functions.
+fn test_names() -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for path in files()
+        .iter()
+        .filter(|path| path.extension().is_some_and(|end| end == "rs"))
+    {
+        let text = read(path);
+        for mark in ["#[test]", "#[tokio::test"] {
+            let tests = text.split(mark).skip(1);
+            names.extend(
+                tests.filter_map(|rest| Some(rest.split_once("fn ")?.1.split_once('(')?.0.to_owned())),
+            );
+        }
+    }
+    names
+}
+
+#[test]
+fn statements_of_the_security_model_name_their_tests() {
+    let page = read(Path::new("docs/SECURITY-MODEL.md")).replace('\n', " ");
+    let table = read(Path::new("tests/tidy/security-model.txt"));
+    assert!(table.lines().count() > 50, "the table is missing or cut short");
+    let known = test_names();
+    let mut findings = Vec::new();
+    for line in table.lines().filter(|line| !line.starts_with('#')) {
+        let (quotation, tests) = line.split_once(" | ").unwrap_or_else(|| panic!("{line}"));
+        if !page.contains(quotation) {
+            findings.push(format!("the page does not say {quotation:?}"));
+        }
+        if !tests.starts_with("untested: ") {
+            let missing = tests.split(' ').filter(|name| !known.contains(*name));
+            findings.extend(missing.map(|name| format!("there is no test {name:?}")));
+        }
+    }
+    expect_none("tests/tidy/security-model.txt is out of date", &findings);
 }

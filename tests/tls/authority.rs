@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationList, CertificateRevocationListParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
+    SerialNumber, date_time_ymd,
 };
 
 /// The years in which certificates are valid.
@@ -130,10 +131,17 @@ impl Authority {
 
     /// Writes the list of revoked certificates.
     pub(crate) fn revoke(&self, path: &Path, revoked: &[&Pair]) {
-        let day = date_time_ymd(VALID.0, 6, 1);
+        let fresh = path.with_extension("fresh");
+        fs::write(&fresh, self.list(revoked, VALID).pem().unwrap()).unwrap();
+        fs::rename(&fresh, path).unwrap();
+    }
+
+    /// A list of revoked certificates that is current in these years.
+    pub(crate) fn list(&self, revoked: &[&Pair], years: (i32, i32)) -> CertificateRevocationList {
+        let day = date_time_ymd(years.0, 6, 1);
         let list = CertificateRevocationListParams {
             this_update: day,
-            next_update: date_time_ymd(VALID.1, 1, 1),
+            next_update: date_time_ymd(years.1, 1, 1),
             crl_number: SerialNumber::from(u64::try_from(revoked.len()).unwrap() + 1),
             issuing_distribution_point: None,
             revoked_certs: revoked
@@ -147,8 +155,6 @@ impl Authority {
                 .collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let fresh = path.with_extension("fresh");
-        fs::write(&fresh, list.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
-        fs::rename(&fresh, path).unwrap();
+        list.signed_by(&self.issuer).unwrap()
     }
 }

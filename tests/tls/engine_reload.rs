@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use berth_harness::{DockerCli, Engine, Process, Scratch, busybox_rootfs, clients, need_root, run, until};
 
-use crate::authority::{Authority, Pair};
+use crate::authority::{Authority, EXPIRED, Pair, VALID};
 use crate::berth;
 use crate::member::{PATIENCE, curl, flags, status};
 
@@ -175,4 +175,29 @@ fn a_list_that_cannot_be_used_is_named() {
         let text = refused(listen, crl);
         assert!(text.contains(said), "{said}: {text}");
     }
+}
+
+#[test]
+fn only_a_current_list_of_the_authority_admits_its_clients() {
+    need_root();
+    let scratch = Scratch::new();
+    let [own, other] = ["own", "other"].map(|name| Authority::new(scratch.path(), name));
+    let [served, alice, bob] = ["served", "alice", "bob"].map(|name| own.good(name, name));
+    let (crl, fresh) = (scratch.join("crl.der"), scratch.join("crl.fresh"));
+    fs::write(&crl, own.list(&[], EXPIRED).der()).unwrap();
+    let mut world = Served::start(&scratch, &own, &served, &crl, false);
+    assert_eq!(world.ask(&own, &bob), "000", "the list has expired");
+    for (list, wanted) in [
+        (own.list(&[&alice], VALID), "200"),
+        (other.list(&[], VALID), "000"),
+    ] {
+        fs::write(&fresh, list.der()).unwrap();
+        fs::rename(&fresh, &crl).unwrap();
+        until(&format!("the status {wanted}"), PATIENCE, || {
+            (world.ask(&own, &bob) == wanted).then_some(())
+        });
+        assert_eq!(world.ask(&own, &alice), "000");
+    }
+    world.engine.teardown();
+    world.engine.leftovers().expect_none();
 }

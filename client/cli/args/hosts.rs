@@ -81,6 +81,10 @@ pub(crate) struct HostsUpArgs {
     /// Print a new token; the one before lets nobody in any more
     #[arg(long)]
     pub(crate) new_token: bool,
+    /// Replace the cluster's authority, the hosts' keys and the token, which a removed host may have kept. Containers go on; hosts that
+    /// are off have to join again
+    #[arg(long)]
+    pub(crate) new_authority: bool,
     /// Which of several hosts that fit gets a container, from now on; spread in a new cluster
     #[arg(long, value_enum)]
     pub(crate) strategy: Option<StrategyName>,
@@ -91,7 +95,7 @@ pub(crate) struct HostsUpArgs {
 /// Its containers go on. Its store becomes the cluster's: apps find the keys of the cluster at the same addresses as before.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct JoinArgs {
-    /// What `berth up` has printed on a host of the cluster
+    /// What `berth up` has printed on a host of the cluster; - reads it from standard input, where other users cannot see it
     #[arg(required = true, value_name = "TOKEN")]
     pub(crate) token: Vec<String>,
     /// Where the other hosts reach this one: an address, or the name of an interface

@@ -48,6 +48,9 @@ pub(crate) struct RestoreArgs {
     /// Take a database of etcd that has no checksum at its end, such as a copy of member/snap/db
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
+    /// A member's DATA/cluster, whose key decrypts the records of hosts and containers; the one beside DATA/store unless given
+    #[arg(long, value_name = "DIR")]
+    pub(crate) cluster_dir: Option<PathBuf>,
 }
 
 /// Run a gateway to a store

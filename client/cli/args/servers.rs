@@ -163,6 +163,9 @@ pub(crate) struct StoreFlags {
         help_heading = "Store"
     )]
     pub(crate) max_watches: usize,
+    /// Memory that the store plans with, such as 2g; without it the limit of its cgroup, or the machine's memory
+    #[arg(long, env, value_name = "SIZE", value_parser = memory_budget, help_heading = "Store")]
+    pub(crate) memory_budget: Option<u64>,
     #[command(flatten)]
     pub(crate) v3: V3Flags,
     /// Origins whose web pages may read answers, separated by commas; * for all
@@ -195,6 +198,14 @@ pub(crate) struct StoreFlags {
     pub(crate) listen_metrics: Vec<String>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
+}
+
+/// With less, the largest request would not fit into its share.
+fn memory_budget(text: &str) -> Result<u64, &'static str> {
+    let bytes = u64::try_from(berth_wire::size::bytes(text)?).ok();
+    bytes
+        .filter(|bytes| *bytes >= 128 << 20)
+        .ok_or("it must be at least 128m")
 }
 
 /// A bound of nothing would serve nobody.

@@ -50,8 +50,8 @@ const LEAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 impl V3Flags {
     /// The limits; 0 stands for the usual one, as in etcd's own files of settings.
-    pub(crate) fn limits(&self) -> V3Limits {
-        let usual = V3Limits::default();
+    pub(crate) fn limits(&self, memory: u64) -> V3Limits {
+        let usual = V3Limits::within(memory);
         if self.max_request_bytes > V3Limits::MAX_REQUEST_BYTES {
             tracing::warn!(
                 most = V3Limits::MAX_REQUEST_BYTES,
@@ -157,9 +157,12 @@ mod tests {
 
     #[test]
     fn limits_that_etcd_starts_with_are_taken() {
-        assert_eq!(flags("").limits(), V3Limits::default());
-        assert_eq!(flags("--quota-backend-bytes 0x100").limits().quota_bytes, 256);
-        let limits = flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits();
+        assert_eq!(flags("").limits(1 << 30), V3Limits::within(1 << 30));
+        assert_eq!(
+            flags("--quota-backend-bytes 0x100").limits(1 << 30).quota_bytes,
+            256
+        );
+        let limits = flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits(1 << 30);
         assert_eq!(
             (limits.quota_bytes, limits.request_bytes),
             (u64::MAX, V3Limits::MAX_REQUEST_BYTES)

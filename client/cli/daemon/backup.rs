@@ -12,7 +12,7 @@ use berth_sdk::{BackupStream, SdkError};
 use crate::args::{BackupArgs, Output, RestoreArgs};
 use crate::exit::{FAILED, Failure, Outcome, keys};
 use crate::keys::kv::Session;
-use crate::terminal::print;
+use crate::terminal::{note, print};
 
 /// What is written between two syncs. One long sync at the end would hold up the log of a member on the same disk.
 const SYNC_BYTES: u64 = 4 << 20;
@@ -137,15 +137,18 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
             existing: false,
         }),
     };
+    let beside = args.data_dir.with_file_name("cluster");
+    let is_of_host = args.data_dir.ends_with("store") && beside.is_dir();
+    let is_member = is_of_host && beside.join(berth_cluster::AUTHORITY_KEY).exists();
+    let cluster_dir = args.cluster_dir.or(is_of_host.then_some(beside));
     let options = Restore {
+        authority_keys: cluster_dir.map(|directory| directory.join(berth_cluster::AUTHORITY_KEY)),
         data_dir: args.data_dir,
         name: args.name,
         initial_cluster,
         skip_hash_check: args.skip_hash_check,
         cluster_writes: berth_cluster::writes_after_restore,
     };
-    let is_of_host =
-        options.data_dir.ends_with("store") && options.data_dir.with_file_name("cluster").is_dir();
     let next = if is_of_host {
         "restore the other members, and then start berth on all of them".to_owned()
     } else {
@@ -157,6 +160,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         )
     };
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
+    warn_about_gaps(&restored, &options, is_of_host, is_member);
     let text = match output {
         Output::Text => format!(
             "{}: member {:x} ({}) of the new cluster {:x}, {}\nNext: {next}\n",
@@ -181,4 +185,27 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     };
     print(&text)?;
     Ok(0)
+}
+
+/// Says what a restore has left out or could not check.
+fn warn_about_gaps(restored: &berth_node::Restored, options: &Restore, is_of_host: bool, is_member: bool) {
+    if restored.head.encrypted && options.authority_keys.is_none() {
+        note(
+            "the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster",
+        );
+    } else if restored.head.encrypted && !is_of_host {
+        note(
+            "the records of hosts and containers count only in DATA/store, with that host's own DATA/cluster beside it",
+        );
+    }
+    if is_member && !restored.has_hosts {
+        note(
+            "this backup has no hosts, so the cluster will not work. To run alone with its keys, restore it without --initial-cluster and move DATA/cluster away",
+        );
+    }
+    if options.skip_hash_check && restored.head.id.is_empty() {
+        note(
+            "a database without a checksum is checked for missing records, but a changed byte in a key or value cannot be found",
+        );
+    }
 }

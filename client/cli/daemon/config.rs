@@ -81,6 +81,19 @@ pub(crate) fn plain_and_secure(
     Ok((plain, secure))
 }
 
+fn client_limits(flags: &StoreFlags) -> ClientLimits {
+    let memory = flags
+        .memory_budget
+        .unwrap_or_else(|| ClientLimits::default().memory);
+    ClientLimits {
+        memory,
+        connections: flags.max_connections,
+        connections_per_address: flags.max_connections_per_address,
+        watches: flags.max_watches,
+        v3: flags.v3.limits(memory),
+    }
+}
+
 /// The settings of a store.
 pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow::Result<NodeConfig> {
     let (asked, asked_peers) = flags.tls.asked()?;
@@ -136,12 +149,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: Names) -> anyhow:
         cors,
         host_whitelist: flags.host_whitelist.clone(),
         metrics_listen: metrics_listen(&names.flag("listen-metrics"), &flags.listen_metrics)?,
-        clients: ClientLimits {
-            connections: flags.max_connections,
-            connections_per_address: flags.max_connections_per_address,
-            watches: flags.max_watches,
-            v3: flags.v3.limits(),
-        },
+        clients: client_limits(flags),
         auto_compaction: flags.v3.auto_compaction().map_err(anyhow::Error::msg)?,
         tls,
         set_log_level: Some(log::control()),

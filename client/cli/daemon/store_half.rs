@@ -8,12 +8,15 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cluster::{Advertised, ClusterError, MemberSettings, StoreHalf, StoreRole, Working};
+use berth_cluster::{Advertised, ClusterError, HostFilter, MemberSettings, StoreHalf, StoreRole, Working};
 use berth_discovery::announce::KeysAtShutdown;
-use berth_node::{HostPages, HostsSettings, InitialCluster, Node, NodeConfig, TlsSettings};
+use berth_node::{
+    HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, MISDIRECTED, Node, NodeConfig,
+    TlsProtocol, TlsSettings,
+};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use crate::args::StoreFlags;
@@ -25,6 +28,10 @@ use crate::daemon::tls;
 
 /// Longest start of a member: it may have to be let in by others first.
 const LONGEST_START: Duration = Duration::from_secs(20);
+
+/// What serves HTTPS on any host of a cluster.
+const HTTPS_BY_PROXY: &str =
+    "give those addresses and their certificates to a berth proxy in front of the plain address";
 
 /// The store of this process, and what else a cluster changes.
 #[derive(Debug)]
@@ -41,6 +48,7 @@ pub(crate) struct ProcessStore {
     /// The cluster's own socket, and the group that may use it.
     socket: (PathBuf, Option<String>),
     pages: Arc<dyn HostPages>,
+    hosts_keys: watch::Sender<HostsKeys>,
 }
 
 impl ProcessStore {
@@ -60,6 +68,7 @@ impl ProcessStore {
             announcing: OnceLock::new(),
             socket,
             pages,
+            hosts_keys: watch::Sender::default(),
         }
     }
 
@@ -118,9 +127,16 @@ impl ProcessStore {
     fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
         let mut config = config::node(&self.flags, &self.data_dir, Names::Berth)?;
         match role {
-            StoreRole::Nothing | StoreRole::Removed => return Ok(None),
+            StoreRole::Nothing | StoreRole::Removed => {
+                if !config.tls.client_listen.is_empty() {
+                    tracing::error!(
+                        "this host has no member of the store, so it does not serve the https addresses of --listen-client: {HTTPS_BY_PROXY}"
+                    );
+                }
+                return Ok(None);
+            }
             StoreRole::Alone | StoreRole::Restored => {}
-            StoreRole::Member(settings) => be_member(&mut config, settings, &self.pages)?,
+            StoreRole::Member(settings) => be_member(&mut config, settings, self)?,
         }
         Ok(Some(config))
     }
@@ -185,11 +201,7 @@ impl ProcessStore {
 }
 
 /// A member that other hosts know by its certificate.
-fn be_member(
-    config: &mut NodeConfig,
-    settings: MemberSettings,
-    pages: &Arc<dyn HostPages>,
-) -> anyhow::Result<()> {
+fn be_member(config: &mut NodeConfig, settings: MemberSettings, store: &ProcessStore) -> anyhow::Result<()> {
     let MemberSettings {
         name,
         port,
@@ -198,7 +210,7 @@ fn be_member(
         identity,
         authority,
         certificate_name,
-        key,
+        authority_keys,
         odd_voters,
     } = settings;
     let everywhere: IpAddr = if config::has_ipv6() {
@@ -215,6 +227,7 @@ fn be_member(
         key: Some(identity),
         trusted_ca: Some(authority),
         demand: true,
+        protocol: TlsProtocol::new("", "TLS1.3", "")?,
         any_address: true,
         name_of_members: Some(certificate_name),
         ..TlsSettings::default()
@@ -229,9 +242,10 @@ fn be_member(
         })
         .transpose()?;
     config.hosts = Some(HostsSettings {
-        key,
+        keys: store.hosts_keys.subscribe(),
+        authority_keys,
         odd_voters,
-        pages: Arc::clone(pages),
+        pages: Arc::clone(&store.pages),
     });
     Ok(())
 }
@@ -259,6 +273,34 @@ impl StoreHalf for ProcessStore {
 
     fn check(&self) -> Result<(), ClusterError> {
         self.check_exchangeable().map_err(refused)
+    }
+
+    fn check_gateway(&self) -> Result<(), ClusterError> {
+        let config = config::node(&self.flags, &self.data_dir, Names::Berth).map_err(refused)?;
+        if config.tls.client_listen.is_empty() {
+            return Ok(());
+        }
+        Err(ClusterError::unavailable(format!(
+            "nothing was changed: a host that joins may have no member of the store, and then cannot serve the https addresses of \
+             --listen-client, with --cert-file and --client-cert-auth. Restart it without them, and {HTTPS_BY_PROXY}"
+        )))
+    }
+
+    fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError> {
+        let config = config::node(&self.flags, &self.data_dir, Names::Berth).map_err(refused)?;
+        let list = HostWhitelist::new(&config.host_whitelist);
+        Ok(list.are_few().then(|| {
+            HostFilter(Arc::new(move |host| {
+                list.allows(host).then_some(()).ok_or(MISDIRECTED)
+            }))
+        }))
+    }
+
+    fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool) {
+        self.hosts_keys.send_modify(|keys| {
+            keys.accepted = accepted;
+            keys.revocations += u64::from(revokes);
+        });
     }
 
     fn isolate(&self) -> Working<'_, String> {

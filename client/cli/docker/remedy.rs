@@ -38,6 +38,9 @@ fn remedy(error: &SdkError) -> Option<String> {
         return Some(format!("{} may use it", allowed(path)));
     }
     matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused).then(|| {
+        if matches!(endpoint, Endpoint::Unix(path) if path.ends_with("cluster.sock")) {
+            return "is this host in a cluster, and is its daemon running?".to_owned();
+        }
         "is the engine running? As root `berth dev` starts it with a store, `berth engine` alone".to_owned()
     })
 }

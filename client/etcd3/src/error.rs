@@ -103,6 +103,7 @@ errors! {
     // Berth's own.
     NameTooLong INVALID_ARGUMENT "the name of a user or a role has at most 256 bytes"
     PasswordTooLong INVALID_ARGUMENT "a password has at most 72 bytes"
+    TooMuchWork INVALID_ARGUMENT "the ranges of this transaction cover too many keys: split it"
     TooManyUsers RESOURCE_EXHAUSTED "users, roles and permissions may take 2 MiB together"
 }
 

@@ -237,8 +237,21 @@ where
         Ok(self.head().map(|(_, length)| length))
     }
 
+    /// The bytes of the next message that have been read so far, and maybe more behind them.
+    pub fn buffered(&self) -> &[u8] {
+        self.rest.get(PREFIX..).unwrap_or_default()
+    }
+
+    /// Whether it holds no buffer.
+    pub fn is_drained(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     /// Reads more of the body; false at its end.
-    async fn read(&mut self) -> Result<bool, Status> {
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub async fn read(&mut self) -> Result<bool, Status> {
         let Some(frame) = self.body.frame().await else {
             return Ok(false);
         };
@@ -286,6 +299,10 @@ where
             return Ok(None);
         }
         self.rest.advance(PREFIX);
+        if self.rest.len() == length {
+            // An empty rest would keep the whole buffer for as long as the stream is open.
+            return Ok(Some(std::mem::take(&mut self.rest).freeze()));
+        }
         Ok(Some(self.rest.split_to(length).freeze()))
     }
 }

@@ -9,8 +9,8 @@ mod transaction;
 mod v3;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use berth_wire::etcd::{ErrorBody, Event, Version};
@@ -135,7 +135,7 @@ pub struct EtcdClient {
     limit: Duration,
     authorization: Option<HeaderValue>,
     /// One more header of every request.
-    more: Option<(HeaderName, HeaderValue)>,
+    more: Option<(HeaderName, Arc<RwLock<HeaderValue>>)>,
     tls: Option<ClientTls>,
     observer: Option<Observer>,
 }
@@ -211,7 +211,13 @@ impl EtcdClient {
 
     /// The same with one more header on every request.
     #[must_use]
-    pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    pub fn with_header(self, name: HeaderName, value: HeaderValue) -> Self {
+        self.with_shared_header(name, Arc::new(RwLock::new(value)))
+    }
+
+    /// Like [`Self::with_header`], with a value that the caller may change later.
+    #[must_use]
+    pub fn with_shared_header(mut self, name: HeaderName, value: Arc<RwLock<HeaderValue>>) -> Self {
         self.more = Some((name, value));
         self
     }
@@ -443,7 +449,10 @@ impl EtcdClient {
             call = call.header(AUTHORIZATION, words.clone());
         }
         if let Some((name, value)) = &self.more {
-            call = call.header(name.clone(), value.clone());
+            call = call.header(
+                name.clone(),
+                value.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            );
         }
         call
     }

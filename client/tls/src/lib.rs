@@ -14,6 +14,7 @@ mod provider;
 mod reload;
 mod shown;
 mod system;
+mod unidentified;
 mod verify;
 
 pub use accept::{NoTls, await_hello, shake};
@@ -24,6 +25,7 @@ pub use provider::provider;
 pub use reload::{Reload, Stamp, stamps};
 pub use shown::{Shown, ShownError};
 pub use system::{SYSTEM_VARIABLE, system_authorities};
+pub use unidentified::{Probation, Unidentified};
 pub use verify::{Anybody, Authorities, Clients, Servers};
 
 use rustls::SupportedProtocolVersion;

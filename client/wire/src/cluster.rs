@@ -9,6 +9,9 @@ use crate::docker::ContainerSummary;
 /// Everything of the cluster. Only its hosts may touch it.
 pub const DIRECTORY: &str = "/_berth/cluster";
 
+/// The fact of a host that reads encrypted backups and can replace the cluster's authority.
+pub const SECRETS_FACT: &str = "secrets";
+
 /// The name of the cluster's socket, which lies beside that of the engine.
 pub const SOCKET: &str = "cluster.sock";
 

@@ -53,6 +53,10 @@ impl Api {
                 "/berth/moves",
                 get(placement::plan_moves).post(placement::order_move),
             )
+            .route(
+                "/berth/authority",
+                get(swarm::authority_problem).post(swarm::replace_authority),
+            )
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove));

@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use berth_discovery::announce::Fencing;
 use berth_scheduler::keys;
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::HOSTS_KEY;
-use http::{HeaderName, HeaderValue};
+use http::HeaderName;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -35,6 +35,7 @@ use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
 use crate::membership::peer_server::PeerServer;
 use crate::membership::roles::{Advertised, FailedPromotion, StoreHalf};
+use crate::membership::rotation::{Rotation, key_header};
 use crate::router::Router;
 use crate::state::ClusterStore;
 use crate::transport::engines::{Engines, keep_warm};
@@ -46,6 +47,7 @@ mod change;
 mod duplicate;
 mod leave;
 mod member;
+mod new_authority;
 mod own_keys;
 mod renewal;
 mod upkeep;
@@ -88,6 +90,7 @@ pub(crate) struct Joined {
     pub(crate) heartbeat: Arc<Heartbeat>,
     agent: Arc<AgentState>,
     router: Arc<Router>,
+    rotation: Arc<Rotation>,
     upstreams: Arc<Upstreams>,
 }
 
@@ -303,6 +306,7 @@ impl Cluster {
             Arc::clone(&joined.store),
             Arc::clone(&joined.transport),
         ));
+        agents.spawn(new_authority::watch_authority(Arc::clone(joined)));
         agents.spawn(upkeep::run(self.this.clone(), Arc::clone(joined)));
         agents
     }
@@ -318,7 +322,14 @@ impl Cluster {
     /// Starts everything of a host that belongs to a cluster. A duplicate has no port for other hosts, and only follows the state.
     async fn begin(&self, own: OwnHost, listener: Option<TcpListener>) -> Result<(), ClusterError> {
         let transport = Arc::new(PeerTransport::open(self.folder.clone())?);
-        let upstreams = Arc::new(Upstreams::new(Arc::clone(&transport), own.peers.clone())?);
+        self.half.accept_hosts_keys(own.accepted_keys(), false);
+        let key = Arc::new(RwLock::new(key_header(&own.key)?));
+        let upstreams = Arc::new(Upstreams::new(
+            Arc::clone(&transport),
+            own.peers.clone(),
+            Arc::clone(&key),
+            self.half.host_filter()?,
+        )?);
         let addresses = self.half.addresses();
         let has_member = own.is_member && !self.half.is_data_missing();
         let (relay, store) = if listener.is_none() {
@@ -331,10 +342,8 @@ impl Cluster {
                 self.store.clone(),
             )
         };
-        let key = HeaderValue::from_str(&own.key)
-            .map_err(|error| ClusterError::internal("reading the host's key", &error))?;
         let (store, following) =
-            ClusterStore::new(store.with_header(HeaderName::from_static(HOSTS_KEY), key));
+            ClusterStore::new(store.with_shared_header(HeaderName::from_static(HOSTS_KEY), key));
         let store_at = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
         let joined = Arc::new(self.assemble(own, store, transport, upstreams)?);
         let socket = self.half.open_socket().await?;
@@ -347,6 +356,7 @@ impl Cluster {
                     store: Arc::clone(&joined.store),
                     transport: Arc::clone(&joined.transport),
                     upstreams: Arc::clone(&joined.upstreams),
+                    rotation: Arc::clone(&joined.rotation),
                     engine: self.settings.engine.clone(),
                     member: store_at.subscribe(),
                 };
@@ -395,6 +405,14 @@ impl Cluster {
         )?);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
         Ok(Joined {
+            rotation: Arc::new(Rotation {
+                identity: Arc::clone(&identity),
+                store: Arc::clone(&store),
+                transport: Arc::clone(&transport),
+                half: Arc::clone(&self.half),
+                header: Arc::clone(&upstreams.hosts_key),
+                revoked: watch::Sender::default(),
+            }),
             promotion: watch::Sender::new(None),
             router: Arc::new(Router::new(Arc::clone(&agent))),
             identity,

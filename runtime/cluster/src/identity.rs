@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use berth_scheduler::{Agent, HANDOVER_FACT};
-use berth_wire::cluster::HostDocument;
+use berth_wire::cluster::{HostDocument, SECRETS_FACT};
 
 use crate::error::ClusterError;
 use own_host::{Folder, OwnHost};
@@ -30,8 +30,8 @@ pub(crate) struct Description {
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) id: String,
-    /// The secret that all hosts of the cluster share.
-    pub(crate) key: String,
+    /// Held while certificates and keys are changed.
+    pub(crate) credentials: tokio::sync::Mutex<()>,
     /// The value of the host's lease, another one after each start.
     pub(crate) lease: String,
     pub(crate) folder: Folder,
@@ -45,7 +45,7 @@ impl Identity {
     pub(crate) fn new(own: OwnHost, folder: Folder, description: Description) -> Result<Self, ClusterError> {
         Ok(Self {
             id: own.id.clone(),
-            key: own.key.clone(),
+            credentials: tokio::sync::Mutex::default(),
             lease: random_id()?,
             folder,
             description,
@@ -99,7 +99,7 @@ impl Identity {
                 .facts
                 .clone()
                 .into_iter()
-                .chain([(HANDOVER_FACT.to_owned(), "1".to_owned())])
+                .chain([HANDOVER_FACT, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())))
                 .collect(),
             takes_containers: true,
             ..machine::describe(

@@ -7,3 +7,4 @@ pub(crate) mod host_status;
 pub(crate) mod join;
 pub(crate) mod peer_server;
 pub(crate) mod roles;
+pub(crate) mod rotation;

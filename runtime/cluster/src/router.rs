@@ -163,6 +163,19 @@ impl Router {
     async fn serve_request(self: &Arc<Self>, mut head: Head, client: &mut UnixStream) -> io::Result<bool> {
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+        if let ("DELETE", ["containers", reference])
+        | (
+            "POST",
+            [
+                "containers",
+                reference,
+                "start" | "stop" | "restart" | "kill" | "pause" | "unpause" | "update" | "rename",
+            ],
+        ) = (head.method.as_str(), &segments[..])
+            && let Err(error) = find::require_unshared_id(&self.store.snapshot(), reference)
+        {
+            return self.carry_out(&head, client, Err(error)).await;
+        }
         let outcome = match (head.method.as_str(), &segments[..]) {
             (method, _) if self.identity.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
                 .identity

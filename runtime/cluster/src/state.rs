@@ -88,18 +88,7 @@ impl ClusterStore {
                 return;
             }
             // A cut may end now, and the view has to catch up then.
-            loop {
-                if let Ok(Ok(index)) =
-                    tokio::time::timeout(WRITE_TIMEOUT, view::last_write(&self.client)).await
-                    && self
-                        .until(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
-                        .await
-                        .is_some()
-                {
-                    return;
-                }
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
+            self.catch_up_fully().await;
         };
         tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
             ClusterError::unavailable(format!(
@@ -122,6 +111,28 @@ impl ClusterStore {
                 "the hosts of the cluster cannot be read: {}",
                 failures.into_error().chain()
             ))),
+        }
+    }
+
+    /// The same by the state of one member, however old that is.
+    pub(crate) async fn had_host(&self, id: &str) -> bool {
+        self.writer
+            .send(&KeysCall::get(&keys::of("hosts", id), false, false, false))
+            .await
+            .is_ok()
+    }
+
+    /// Returns when a host that was let in no longer belongs to the cluster.
+    pub(crate) async fn removed(&self, id: &str) {
+        let mut view = self.view.clone();
+        while view
+            .wait_for(|view| view.is_known && !view.hosts.contains_key(id))
+            .await
+            .is_ok()
+            && self.has_host(id).await.unwrap_or(false)
+        {
+            // It has only just joined.
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -152,6 +163,21 @@ impl ClusterStore {
             {
                 return;
             }
+        }
+    }
+
+    /// Returns when the view has every document that a quorum read finds now.
+    pub(crate) async fn catch_up_fully(&self) {
+        loop {
+            if let Ok(Ok(index)) = tokio::time::timeout(WRITE_TIMEOUT, view::last_write(&self.client)).await
+                && self
+                    .until(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
+                    .await
+                    .is_some()
+            {
+                return;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod engine_api;
 pub(crate) mod engines;
+pub(crate) mod first_request;
 pub(crate) mod http;
 pub(crate) mod relay;
 pub(crate) mod tls;

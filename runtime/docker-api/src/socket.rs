@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ::http::{HeaderValue, Request, Response, StatusCode, header};
 use axum::body::Body;
-use berth_tls::NoTls;
+use berth_tls::{NoTls, Unidentified};
 use berth_wire::failure::chain;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -298,22 +298,32 @@ async fn serve_unix<A: Respond>(
 }
 
 async fn serve_tcp<A: Respond>(listener: TcpListener, tls: Tls, server_context: ServerContext<A>) {
+    let mut unidentified = Unidentified::new(MAX_CONNECTIONS / 2, MAX_CONNECTIONS);
     while let Some(((stream, client), place)) =
         next(&server_context, |context| listener.poll_accept(context)).await
     {
+        // A client keeps a place only once it has shown its certificate.
+        drop(place);
+        let probation = unidentified.admit(client.ip());
         let (tls, server_context) = (tls.clone(), server_context.clone());
         tokio::spawn(async move {
             prepare(&stream);
             let disconnect = DisconnectWatch::of(&stream);
-            match tls.accept(stream).await {
-                Ok(stream) => serve_connection(stream, disconnect, &server_context).await,
+            let Some(accepted) = probation.run(tls.accept(stream)).await else {
+                return;
+            };
+            match accepted {
+                Ok(stream) => {
+                    let _place = server_context.places.acquire().await;
+                    serve_connection(stream, disconnect, &server_context).await;
+                }
                 // Who only looks whether the port is open is no news.
                 Err(refused @ Refused::NoTls(NoTls::Io(_))) => tracing::debug!(%client, %refused, "no TLS"),
                 Err(refused) => {
                     tracing::warn!(%client, refused = chain(&refused), "a client was turned away");
                 }
             }
-            drop((place, server_context));
+            drop(server_context);
         });
     }
 }

@@ -68,5 +68,5 @@ pub use root::{AccountFiles, Root, RootLayers, forget_volatile};
 pub use rustix::fs::FileType;
 pub use service_sockets::{ServiceSocket, open_services};
 pub use spawn::UnblockedCommand;
-pub use sys::unread;
+pub use sys::{unmap_large_buffers, unread};
 pub use users::Users;

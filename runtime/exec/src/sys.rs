@@ -517,6 +517,19 @@ pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<(), Errno
     check(result).map(drop)
 }
 
+/// Makes glibc unmap buffers from 4 MiB on when they are freed. By default it raises that threshold to 32 MiB, and each thread's
+/// arena then keeps old responses outside the memory budget. Call it before starting a thread.
+pub fn unmap_large_buffers() {
+    #[cfg(target_env = "gnu")]
+    for (option, bytes) in [
+        (libc::M_MMAP_THRESHOLD, 4 << 20),
+        (libc::M_TRIM_THRESHOLD, 8 << 20),
+    ] {
+        // SAFETY: the call takes two integers and only changes a setting of the allocator.
+        unsafe { libc::mallopt(option, bytes) };
+    }
+}
+
 /// How much of what a unix socket has sent its other end has not read, in bytes of the kernel's memory.
 ///
 /// # Errors

@@ -154,7 +154,8 @@ fn mirror(url: &str) -> Option<Host> {
         _ => return None,
     };
     Some(Host {
-        authority: uri.authority()?.as_str().to_owned(),
+        // Without a name and a password, which are not sent, and would be logged.
+        authority: uri.authority()?.as_str().rsplit('@').next()?.to_owned(),
         scheme: Some(scheme),
         prefix: uri.path().trim_end_matches('/').to_owned(),
         insecure: false,

@@ -18,6 +18,8 @@
 //! | `refusals/ID` | why no host got a request, for an hour | the scheduler |
 //! | `machines/NAME` | how `berth machine` has set a host up | the host that was asked |
 //! | `authority/certificate` | that of the cluster's authority | a host with a member |
+//! | `authority/next` | the certificate that is replacing it | the host that was asked |
+//! | `removed/HOST` | that members refuse its certificate | the host that removes it |
 //! | `names/NAME` | a name that a `rename` is about to give | the host that was asked |
 
 use berth_wire::cluster::DIRECTORY;
@@ -38,6 +40,12 @@ pub fn scheduler() -> String {
 #[must_use]
 pub fn membership() -> String {
     format!("{DIRECTORY}/membership")
+}
+
+/// The key that exists while the cluster's authority is being replaced.
+#[must_use]
+pub fn next_authority() -> String {
+    of("authority", "next")
 }
 
 /// The key with the strategy.

@@ -4,45 +4,65 @@ use crate::Service;
 use crate::body::{Inbox, RequestBody, RunQueue};
 use crate::frame::{FIRST_WINDOW, MAX_31_BITS, Reason, Violation};
 use crate::output::Output;
+use berth_grpc::{Code, Status};
 use bytes::{Buf as _, Bytes};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake as _, Waker};
+use std::time::Duration;
 use tokio::task::coop::has_budget_remaining;
+use tokio::time::{Sleep, sleep};
 
 /// Calls at once on one connection; further ones wait in the client, unseen.
 pub(crate) const MAX_CALLS: u16 = 10_000;
 
-/// Bytes of requests that no call has read yet: on a connection, and on one of its streams.
+/// Bytes of requests in flight on a connection. They are given back when they arrive: calls that wait for memory must not
+/// keep the window from those that have it.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 20;
-pub(crate) const STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
-/// A window is widened when calls have read this much.
+
+/// Bytes that a call has not read yet. Its window begins small, and grows to this by what the call reads.
+const MAX_STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
+
+/// A window is widened when it can grow by this much.
 const WIDENING: u32 = 32 << 10;
 
-/// What the client has sent within one of the server's windows, and was not given back.
-#[derive(Debug, Default)]
+/// While the short requests that are being worked on have more bytes, the connection's window is not widened.
+const MAX_PENDING_BYTES: usize = 4 << 20;
+
+/// An answer, or a connection between two looks, has moved when this much of it was sent.
+const PROGRESS_BYTES: usize = 16 << 10;
+
+/// One of the server's windows.
+#[derive(Debug)]
 struct Received {
-    /// Bytes that wait for their calls.
+    size: u32,
+    /// Bytes that wait for their call.
     unread: usize,
-    /// Bytes that calls have read, padding, and bytes of streams that are gone.
+    /// Bytes that can be given back.
     spent: usize,
 }
 
 impl Received {
-    fn has_room(&self, bytes: usize, window: u32) -> bool {
-        self.unread + self.spent + bytes <= window as usize
+    fn new(size: u32) -> Received {
+        Received {
+            size,
+            unread: 0,
+            spent: 0,
+        }
     }
 
-    fn spend(&mut self, bytes: usize) {
-        self.unread -= bytes;
-        self.spent += bytes;
+    fn has_room(&self, bytes: usize) -> bool {
+        self.unread + self.spent + bytes <= self.size as usize
     }
 
     fn widen(&mut self, stream: u32, output: &mut Output) {
         if let Ok(spent @ WIDENING..) = u32::try_from(self.spent) {
-            output.widen(stream, spent);
+            let growth = spent.min(MAX_STREAM_WINDOW.saturating_sub(self.size));
+            output.widen(stream, spent + growth);
+            self.size += growth;
             self.spent = 0;
         }
     }
@@ -64,8 +84,13 @@ struct Stream<S: Service> {
     credit: i64,
     /// It stands in [`Calls::line`].
     is_in_line: bool,
-    /// Nothing of it was sent since the last look.
-    is_stalled: bool,
+    /// The looks that have found a part of it unsent since it last moved.
+    stalled_looks: u32,
+    /// Bytes that were sent since then.
+    trickled: usize,
+    /// The bytes of its request so far, if it [ends by itself](Service::ends_by_itself).
+    request_bytes: Option<usize>,
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 /// What a stream waits for after its turn.
@@ -93,6 +118,13 @@ pub(crate) struct Calls<S: Service> {
     has_grown: bool,
     /// Bytes of answers that wait for a window or for room.
     held: usize,
+    /// Bytes of requests that no call has read yet.
+    pub(crate) unread: usize,
+    /// The sum of [`Stream::pending_bytes`].
+    pending: usize,
+    pub(crate) longest_stall: u32,
+    /// Bytes of answers that were sent since the last look.
+    sent: u64,
 }
 
 impl<S: Service> Calls<S> {
@@ -103,11 +135,15 @@ impl<S: Service> Calls<S> {
             queue: Arc::default(),
             turns: VecDeque::new(),
             line: VecDeque::new(),
-            received: Received::default(),
+            received: Received::new(CONNECTION_WINDOW),
             window: FIRST_WINDOW.into(),
             initial_window: FIRST_WINDOW.into(),
             has_grown: false,
             held: 0,
+            unread: 0,
+            pending: 0,
+            longest_stall: 0,
+            sent: 0,
         }
     }
 
@@ -121,15 +157,28 @@ impl<S: Service> Calls<S> {
 
     /// The bytes of those answers of which nothing was sent since the last call.
     pub(crate) fn stalled_bytes(&mut self) -> usize {
+        let has_sent = std::mem::take(&mut self.sent) >= PROGRESS_BYTES as u64;
+        self.longest_stall = 0;
         let look = |stream: &mut Stream<S>| {
             let unsent = stream.unsent();
-            std::mem::replace(&mut stream.is_stalled, unsent > 0).then_some(unsent)
+            // One that waits behind others on a connection that moves is not stalled.
+            let is_waiting = unsent > 0 && !(has_sent && stream.is_in_line);
+            stream.stalled_looks = if is_waiting { stream.stalled_looks + 1 } else { 0 };
+            self.longest_stall = self.longest_stall.max(stream.stalled_looks.saturating_sub(1));
+            (stream.stalled_looks > 1).then_some(unsent)
         };
         self.streams.values_mut().filter_map(look).sum()
     }
 
     /// Begins a call. It runs at the next turn, when all that came with its head is there.
-    pub(crate) fn open(&mut self, id: u32, path: &str, metadata: HeaderMap, is_complete: bool) {
+    pub(crate) fn open(
+        &mut self,
+        id: u32,
+        path: &str,
+        metadata: HeaderMap,
+        timeout: Option<Duration>,
+        is_complete: bool,
+    ) {
         let inbox = Inbox::new(id, &self.queue);
         inbox.deliver(&[], is_complete);
         inbox.wake_by_ref();
@@ -137,11 +186,14 @@ impl<S: Service> Calls<S> {
         let stream = Stream {
             work: Work::Calling(call),
             inbox,
-            received: Received::default(),
+            received: Received::new(FIRST_WINDOW),
             is_complete,
             credit: 0,
             is_in_line: false,
-            is_stalled: false,
+            stalled_looks: 0,
+            trickled: 0,
+            request_bytes: self.service.ends_by_itself(path).then_some(0),
+            deadline: timeout.map(|timeout| Box::pin(sleep(timeout))),
         };
         self.streams.insert(id, stream);
     }
@@ -154,7 +206,7 @@ impl<S: Service> Calls<S> {
         is_last: bool,
         output: &mut Output,
     ) -> Result<(), Violation> {
-        if !self.received.has_room(length, CONNECTION_WINDOW) {
+        if !self.received.has_room(length) {
             return Err(Reason::FlowControl.because("the client has sent more than the connection's window"));
         }
         self.received.spent += length;
@@ -162,16 +214,16 @@ impl<S: Service> Calls<S> {
             // The client may not have heard of its end yet.
             None => {}
             Some(stream) if stream.is_complete => self.reset(id, Reason::StreamClosed, output),
-            Some(stream) if !stream.received.has_room(length, STREAM_WINDOW) => {
+            Some(stream) if !stream.received.has_room(length) => {
                 self.reset(id, Reason::FlowControl, output);
             }
             Some(stream) => {
-                stream.received.spent += length;
-                for received in [&mut stream.received, &mut self.received] {
-                    received.spent -= bytes.len();
-                    received.unread += bytes.len();
-                }
+                stream.received.spent += length - bytes.len();
+                stream.received.unread += bytes.len();
+                self.unread += bytes.len();
+                stream.request_bytes = stream.request_bytes.map(|before| before + bytes.len());
                 stream.is_complete = is_last;
+                self.pending += stream.pending_bytes();
                 stream.inbox.deliver(bytes, is_last);
                 stream.widen(id, output);
             }
@@ -223,7 +275,8 @@ impl<S: Service> Calls<S> {
         let Some(stream) = self.streams.remove(&id) else {
             return false;
         };
-        self.received.spend(stream.received.unread);
+        self.unread -= stream.received.unread;
+        self.pending -= stream.pending_bytes();
         self.held -= stream.unsent();
         // A client that grants nothing and cancels its calls would make the line grow for ever.
         if self.line.len() > 2 * self.streams.len() {
@@ -259,7 +312,9 @@ impl<S: Service> Calls<S> {
         {
             self.turn(id, true, output);
         }
-        self.received.widen(0, output);
+        if self.pending <= MAX_PENDING_BYTES {
+            self.received.widen(0, output);
+        }
     }
 
     fn turn(&mut self, id: u32, is_from_line: bool, output: &mut Output) {
@@ -272,12 +327,17 @@ impl<S: Service> Calls<S> {
             stream.inbox.begin_turn();
         }
         self.held -= stream.unsent();
+        self.pending -= stream.pending_bytes();
+        let window = self.window;
         let turn = stream.work(id, self.initial_window, &mut self.window, output);
+        self.sent += window.abs_diff(self.window);
+        self.pending += stream.pending_bytes();
         self.held += stream.unsent();
         if stream.received.unread > 0 {
             let read = stream.received.unread - stream.inbox.unread();
-            stream.received.spend(read);
-            self.received.spend(read);
+            stream.received.unread -= read;
+            stream.received.spent += read;
+            self.unread -= read;
         }
         match turn {
             Turn::Ended if stream.is_complete => drop(self.close(id)),
@@ -301,6 +361,14 @@ impl<S: Service> Stream<S> {
         }
     }
 
+    /// The bytes of a whole request without an answer. A longer one may wait for memory that an incomplete one holds.
+    fn pending_bytes(&self) -> usize {
+        let is_pending = self.is_complete && matches!(self.work, Work::Calling(_));
+        self.request_bytes
+            .filter(|bytes| is_pending && *bytes <= FIRST_WINDOW as usize)
+            .unwrap_or(0)
+    }
+
     fn unsent(&self) -> usize {
         match &self.work {
             Work::Calling(_) => 0,
@@ -320,6 +388,18 @@ impl<S: Service> Stream<S> {
     fn work(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut Output) -> Turn {
         let waker = Waker::from(Arc::clone(&self.inbox));
         let context = &mut Context::from_waker(&waker);
+        if self
+            .deadline
+            .as_mut()
+            .is_some_and(|deadline| deadline.poll_unpin(context).is_ready())
+        {
+            let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
+            match self.work {
+                Work::Calling(_) => output.fail(id, status),
+                Work::Answering(..) => output.end(id, Err(status)),
+            }
+            return Turn::Ended;
+        }
         loop {
             match &mut self.work {
                 Work::Calling(call) => match call.poll_unpin(context) {
@@ -349,12 +429,15 @@ impl<S: Service> Stream<S> {
                     let count = unsent.len().min(allowed).min(output.room());
                     output.data(id, &unsent[..count]);
                     unsent.advance(count);
+                    self.trickled += count;
+                    if unsent.is_empty() || self.trickled >= PROGRESS_BYTES {
+                        (self.trickled, self.stalled_looks) = (0, 0);
+                    }
                     if unsent.is_empty() {
                         // An empty rest would keep its piece's memory.
                         *unsent = Bytes::new();
                     }
                     let count = count.cast_signed() as i64;
-                    self.is_stalled = false;
                     self.credit -= count;
                     *window -= count;
                 }

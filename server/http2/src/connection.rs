@@ -59,6 +59,16 @@ impl<I, S: Service> Connection<I, S> {
         self.session.warn();
     }
 
+    /// The memory that it holds beside that of its calls. A poll adds little to it, and the caller has to bound it.
+    pub fn buffered_bytes(&self) -> usize {
+        self.session.buffered_bytes()
+    }
+
+    /// For how many calls of [`Connection::stalled_bytes`] in a row some answer has not moved.
+    pub fn longest_stall(&self) -> u32 {
+        self.session.calls.longest_stall
+    }
+
     /// Whether answers wait for the client.
     pub fn holds_answers(&self) -> bool {
         self.session.calls.holds_answers()

@@ -21,6 +21,7 @@ mod session;
 pub use body::RequestBody;
 pub use connection::{Connection, Error};
 pub use frame::Violation;
+pub use head::parse_timeout;
 
 use berth_grpc::Status;
 use bytes::Bytes;
@@ -34,6 +35,11 @@ pub trait Service {
     /// A call until its answer begins.
     type Call: Future<Output = Result<Self::Answer, Status>> + Unpin;
 
-    /// Begins a call. If the client cancels it or leaves, the call or its answer is dropped.
+    /// Begins a call. If the client cancels it or leaves, or its `grpc-timeout` passes, the call or its answer is dropped.
     fn call(&self, path: &str, metadata: HeaderMap, body: RequestBody) -> Self::Call;
+
+    /// Whether calls of this path end without waiting for other calls. While many of them are open, the client has to wait.
+    fn ends_by_itself(&self, _path: &str) -> bool {
+        false
+    }
 }

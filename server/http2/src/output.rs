@@ -46,6 +46,10 @@ impl Output {
         &self.bytes[self.sent..]
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// The socket has taken some bytes.
     pub(crate) fn advance(&mut self, count: usize) {
         self.sent += count;

@@ -1,7 +1,7 @@
 //! What each frame of the client means.
 
 use crate::Service;
-use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CALLS, STREAM_WINDOW};
+use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CALLS};
 use crate::frame::{
     FIRST_WINDOW, Frame, HEAD_BYTES, MAX_31_BITS, MAX_PAYLOAD, PREFACE, Reason, Violation, flag, kind,
     number, setting,
@@ -51,8 +51,7 @@ pub(crate) struct Session<S: Service> {
 impl<S: Service> Session<S> {
     pub(crate) fn new(service: S) -> Session<S> {
         let settings = [
-            (setting::MAX_CONCURRENT_STREAMS, MAX_CALLS.into()),
-            (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
+            (setting::MAX_CONCURRENT_STREAMS, u32::from(MAX_CALLS)),
             (setting::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES.into()),
         ];
         let settings = settings.map(|(name, value)| [&name.to_be_bytes()[..], &value.to_be_bytes()].concat());
@@ -78,6 +77,12 @@ impl<S: Service> Session<S> {
             self.output.go_away(MAX_31_BITS, Reason::NoError, "");
             self.output.frame(kind::PING, 0, 0, &FAREWELL);
         }
+    }
+
+    /// The bytes in its buffers, and those of requests that no call has read yet.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        let block = self.block.as_ref().map_or(0, |block| block.bytes.len());
+        self.calls.unread + self.output.capacity() + self.partial.len() + block
     }
 
     /// Whether the last call has ended.
@@ -206,11 +211,12 @@ impl<S: Service> Session<S> {
             return Ok(());
         }
         self.last_stream = stream;
+        let timeout = head.timeout;
         match head.into_call() {
             _ if matches!(self.phase, Phase::Closing(_)) || self.calls.count() >= MAX_CALLS.into() => {
                 output.reset(stream, Reason::RefusedStream);
             }
-            Ok((path, metadata)) => self.calls.open(stream, &path, metadata, is_last),
+            Ok((path, metadata)) => self.calls.open(stream, &path, metadata, timeout, is_last),
             Err(Fault::Reset(reason)) => output.reset(stream, reason),
             Err(Fault::TooLong) => {
                 output.fail(

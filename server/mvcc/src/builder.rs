@@ -79,7 +79,10 @@ impl Builder {
                     lease: stored.lease,
                     order,
                 };
-                Version::new(fields, &stored.value)
+                match known.filter(|known| known.value() == stored.value) {
+                    Some(known) => known.with_same_value(fields),
+                    None => Version::new(fields, &stored.value),
+                }
             }
         };
         if let Some((last, _)) = self.last.filter(|(last, _)| *last < modified) {

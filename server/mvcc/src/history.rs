@@ -107,6 +107,11 @@ impl History {
         partition(&self.slots, |slot| slot.change.version.modified() < revision)
     }
 
+    /// The revision of the change at a place.
+    pub(crate) fn revision_at(&self, place: usize) -> Option<i64> {
+        self.slots.get(place).map(|slot| slot.change.version.modified())
+    }
+
     /// The changes from a revision on.
     pub(crate) fn since(&self, revision: i64) -> impl Iterator<Item = &Change> {
         (self.place(revision)..self.slots.len()).map(|place| &self.slots[place].change)

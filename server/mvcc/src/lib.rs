@@ -7,6 +7,7 @@
 
 mod builder;
 mod check;
+mod cost;
 mod encode;
 mod history;
 mod key;
@@ -20,6 +21,7 @@ mod watch;
 
 pub use builder::{Builder, Invalid};
 pub use check::{check_range, check_txn};
+pub use cost::Cost;
 pub use encode::EventEncoder;
 pub use history::Change;
 pub use keyspace::{Counts, Keyspace, Versions};

@@ -16,6 +16,10 @@ const KEYS_AT_A_TIME: usize = 256;
 /// A read of more keys, or one that undoes more changes, takes longer than other requests should wait.
 const SHORT: usize = 1_000;
 
+/// About what the map takes for a node, which undoing a change copies, and for a key.
+const MAP_NODE_BYTES: usize = 512;
+const MAP_ENTRY_BYTES: usize = 32;
+
 /// What a range found. It iterates over the keys of the answer, and a clone does so once more.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
@@ -23,6 +27,10 @@ pub struct Found {
     pub count: i64,
     /// Whether the limit kept some back.
     pub more: bool,
+    /// The keys and changes that were visited.
+    pub(crate) steps: u64,
+    /// About the bytes of the map that an old revision made it copy.
+    copied_bytes: usize,
     keys_only: bool,
     ready: VecDeque<Version>,
     rest: Option<Rest>,
@@ -40,6 +48,17 @@ impl Iterator for Found {
     type Item = KeyValue;
 
     fn next(&mut self) -> Option<KeyValue> {
+        let version = self.next_version()?;
+        Some(if self.keys_only {
+            version.message_without_value()
+        } else {
+            version.message()
+        })
+    }
+}
+
+impl Found {
+    fn next_version(&mut self) -> Option<Version> {
         if self.ready.is_empty()
             && let Some(rest) = &mut self.rest
         {
@@ -52,16 +71,29 @@ impl Iterator for Found {
             rest.left -= self.ready.len();
             rest.after = Bytes::copy_from_slice(self.ready.back()?.key());
         }
-        let version = self.ready.pop_front()?;
-        Some(if self.keys_only {
-            version.message_without_value()
-        } else {
-            version.message()
-        })
+        self.ready.pop_front()
     }
-}
 
-impl Found {
+    /// What its keys count in a response.
+    pub(crate) fn bytes(mut self) -> u64 {
+        let keys_only = self.keys_only;
+        let left_out = |version: &Version| {
+            if keys_only {
+                version.value().len() as u64
+            } else {
+                0
+            }
+        };
+        std::iter::from_fn(|| self.next_version())
+            .map(|version| version.bytes() - left_out(&version))
+            .sum()
+    }
+
+    /// About the memory that it does not share with the state.
+    pub fn own_bytes(&self) -> usize {
+        self.ready.capacity() * size_of::<Version>() + self.rest.as_ref().map_or(0, |_| self.copied_bytes)
+    }
+
     /// Whether it has given all keys.
     pub fn is_drained(&self) -> bool {
         self.ready.is_empty() && self.rest.as_ref().is_none_or(|rest| rest.left == 0)
@@ -98,22 +130,28 @@ impl Keyspace {
     /// Whether a range is read in some microseconds.
     pub fn is_short(&self, range: &RangeRequest) -> bool {
         let is_near = || self.history.distance(range.revision, &self.live) <= SHORT;
-        (range.revision <= 0 || is_near()) && self.has_few(Span::new(&range.key, &range.range_end))
+        !sorts_values(range)
+            && (range.revision <= 0 || is_near())
+            && self.has_few(Span::new(&range.key, &range.range_end))
     }
 
     /// Reads a range that [`crate::check_range`] has passed.
     pub fn range(&self, range: &RangeRequest) -> Result<Found, Error> {
         self.check_revision(range.revision)?;
         let span = Span::new(&range.key, &range.range_end);
+        let mut undone = 0;
         let live = if range.revision <= 0 || range.revision == self.revision {
             Cow::Borrowed(&self.live)
         } else {
+            undone = self.history.distance(range.revision, &self.live);
             Cow::Owned(self.history.rewind(range.revision, &self.live, span))
         };
         let count = span.within(&live).count();
         let mut found = Found {
             count: i64::try_from(count).unwrap_or(i64::MAX),
             keys_only: range.keys_only,
+            steps: (count + undone) as u64,
+            copied_bytes: (undone * MAP_NODE_BYTES).min(count * MAP_ENTRY_BYTES),
             ..Found::default()
         };
         if range.count_only {
@@ -138,6 +176,10 @@ impl Keyspace {
             }
         } else {
             let mut versions: Vec<&Version> = span.within(&live).filter(|each| passes(range, each)).collect();
+            if sorts_values(range) {
+                let bytes: u64 = versions.iter().map(|version| version.bytes()).sum();
+                found.steps += bytes / crate::cost::BYTES_PER_STEP * u64::from((count + 1).ilog2());
+            }
             versions.sort_by(|a, b| order(range, a, b));
             found.more = versions.len() > limit;
             found.ready = versions.into_iter().take(limit).cloned().collect();
@@ -157,6 +199,10 @@ fn is_plain(range: &RangeRequest) -> bool {
     filters == [0; 4]
         && range.sort_target == SortTarget::Key as i32
         && range.sort_order != SortOrder::Descend as i32
+}
+
+fn sorts_values(range: &RangeRequest) -> bool {
+    range.sort_target == SortTarget::Value as i32
 }
 
 fn passes(range: &RangeRequest, version: &Version) -> bool {

@@ -10,6 +10,9 @@ use berth_etcd3::kv::{
 use berth_etcd3::{Error, ResponseHeader};
 use std::cmp::Ordering;
 
+/// The response to an operation, without its keys.
+const OPERATION_BYTES: u64 = 32;
+
 /// What a transaction did.
 #[derive(Clone, Debug)]
 pub struct Outcome {
@@ -108,7 +111,6 @@ impl Keyspace {
     fn put(&mut self, put: &PutRequest, step: &mut Step) -> Answer {
         self.counts.puts += 1;
         let old = self.get(&put.key);
-        let kept_value = old.filter(|_| put.ignore_value).map(Version::value);
         let fields = Fields {
             key: old.map_or_else(|| put.key[..].into(), Version::shared_key),
             created: old.map_or(step.revision, Version::created),
@@ -117,7 +119,10 @@ impl Keyspace {
             lease: old.filter(|_| put.ignore_lease).map_or(put.lease, Version::lease),
             order: step.next_order(),
         };
-        let version = Version::new(fields, kept_value.unwrap_or(&put.value));
+        let version = match old.filter(|_| put.ignore_value) {
+            Some(old) => old.with_same_value(fields),
+            None => Version::new(fields, &put.value),
+        };
         Answer::Put(self.record(version).filter(|_| put.prev_kv))
     }
 
@@ -166,8 +171,23 @@ impl Outcome {
             Answer::Range(read) => read.0.is_short(&read.1),
             Answer::Put(_) => true,
             Answer::Delete(_, gone) => gone.len() <= 1_000,
-            Answer::Txn(nested) => nested.is_short(),
+            Answer::Txn(nested) => nested.answers.len() <= 1 && nested.is_short(),
         })
+    }
+
+    /// About the bytes that its response takes in memory. Each key or change that its ranges visit uses up one of `steps`.
+    pub fn response_bytes(&self, steps: &mut u64) -> Result<u64, Error> {
+        let bytes = self.answers.iter().map(|(_, answer)| match answer {
+            Answer::Range(read) => {
+                let found = read.0.range(&read.1)?;
+                *steps = steps.checked_sub(found.steps).ok_or(Error::TooMuchWork)?;
+                Ok(found.bytes())
+            }
+            Answer::Put(previous) => Ok(previous.as_ref().map_or(0, Version::bytes)),
+            Answer::Delete(_, gone) => Ok(gone.iter().map(Version::bytes).sum()),
+            Answer::Txn(nested) => nested.response_bytes(steps),
+        });
+        Ok(bytes.sum::<Result<u64, Error>>()? + self.answers.len() as u64 * OPERATION_BYTES)
     }
 
     /// As the client sees it. Headers within have nothing but the revision, and that of a nested transaction not even this.

@@ -8,9 +8,27 @@ use triomphe::ThinArc;
 /// What a version costs in memory beside its key and value, its place in the map or the history included.
 const OVERHEAD_BYTES: u64 = 200;
 
+/// A shorter value is copied: sharing it would keep a whole version.
+const MIN_SHARED_BYTES: usize = 1 << 10;
+
 /// A key as one revision left it; a clone is cheap. The version of a deleted key is a tombstone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version(ThinArc<Fields, u8>);
+#[derive(Clone, Debug)]
+pub struct Version(ThinArc<Header, u8>);
+
+#[derive(Debug)]
+struct Header {
+    fields: Fields,
+    /// The earlier version that holds the value, if this one does not.
+    value_of: Option<Version>,
+}
+
+impl PartialEq for Version {
+    fn eq(&self, other: &Version) -> bool {
+        self.fields() == other.fields() && self.value() == other.value()
+    }
+}
+
+impl Eq for Version {}
 
 /// All of a version but its value, which follows in the same allocation.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,11 +52,30 @@ impl AsRef<[u8]> for ValueOf {
 
 impl Version {
     pub(crate) fn new(fields: Fields, value: &[u8]) -> Version {
-        Version(ThinArc::from_header_and_slice(fields, value))
+        Version(ThinArc::from_header_and_slice(
+            Header {
+                fields,
+                value_of: None,
+            },
+            value,
+        ))
+    }
+
+    /// A later version with the same value, which it shares: `ignore_value` makes one from a request of ten bytes.
+    pub(crate) fn with_same_value(&self, fields: Fields) -> Version {
+        if self.value().len() < MIN_SHARED_BYTES {
+            return Version::new(fields, self.value());
+        }
+        let value_of = Some(self.value_holder().clone());
+        Version(ThinArc::from_header_and_slice(Header { fields, value_of }, &[]))
+    }
+
+    fn value_holder(&self) -> &Version {
+        self.0.header.header.value_of.as_ref().unwrap_or(self)
     }
 
     fn fields(&self) -> &Fields {
-        &self.0.header.header
+        &self.0.header.header.fields
     }
 
     pub(crate) fn tombstone(key: SharedKey, modified: i64, order: u32) -> Version {
@@ -64,7 +101,7 @@ impl Version {
 
     /// The value.
     pub fn value(&self) -> &[u8] {
-        &self.0.slice
+        &self.value_holder().0.slice
     }
 
     /// `create_revision`.

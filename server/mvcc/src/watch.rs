@@ -2,7 +2,9 @@
 //! history by itself until it has caught up. So a slow reader costs nothing, and no change falls between the two ways.
 
 mod feed;
+mod idle;
 mod index;
+mod summary;
 
 use crate::history::Change;
 use crate::keyspace::Keyspace;
@@ -12,10 +14,18 @@ use berth_etcd3::Bytes;
 use feed::{Feed, Order, Run};
 use index::Index;
 use slab::Slab;
+use std::ops::ControlFlow;
 use std::sync::Arc;
+use summary::Summary;
 
 /// Changes that one call looks through for a watch that is behind, before it stops at the end of a revision.
 const MAX_SCANNED: usize = 1_024;
+
+/// Bytes of compacted changes that all queues may keep for their readers. Beyond that, the compaction overtakes those.
+const MAX_KEPT_BYTES: u64 = 16 << 20;
+
+/// The work of handing changes to their feeds at a time. Beyond it the watches find them, outside of the event loop.
+const MAX_STEPS: usize = 16 << 20;
 
 /// What a watch wants to hear of.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +48,11 @@ impl Interest {
         Span::new(&self.key, &self.end)
     }
 
+    /// Whether it is neither one key nor a prefix. Each change is compared with each such range.
+    pub fn is_range(&self) -> bool {
+        !self.end.is_empty() && berth_etcd3::kv::prefix_end(&self.key) != self.end
+    }
+
     fn wants(&self, version: &Version) -> bool {
         let is_filtered = if version.is_tombstone() {
             self.no_deletes
@@ -57,6 +72,8 @@ pub struct WatchSlot(usize);
 pub struct Batch {
     /// The changes; maybe none. Watches that take the same share them.
     pub changes: Arc<[Change]>,
+    /// What they count, with the versions that they replaced.
+    pub bytes: u64,
     /// With them the watch has had everything up to this revision.
     pub through: i64,
     /// There is more, and nobody will say so.
@@ -95,6 +112,7 @@ pub struct Watches<T> {
     slots: Slab<Watch<T>>,
     feeds: Slab<Feed>,
     index: Index,
+    summary: Summary,
 }
 
 impl<T> Watches<T> {
@@ -105,6 +123,7 @@ impl<T> Watches<T> {
             slots: Slab::new(),
             feeds: Slab::new(),
             index: Index::default(),
+            summary: Summary::default(),
         }
     }
 
@@ -116,6 +135,11 @@ impl<T> Watches<T> {
     /// How many are open.
     pub fn count(&self) -> usize {
         self.slots.len()
+    }
+
+    /// How many different [ranges](Interest::is_range) are watched.
+    pub fn range_count(&self) -> usize {
+        self.index.range_count()
     }
 
     /// How many are behind, and how many changes wait for the others.
@@ -140,7 +164,7 @@ impl<T> Watches<T> {
         let place = if interest.start <= self.keyspace.revision() {
             Place::Behind(interest.start)
         } else {
-            feed.idle.insert(self.slots.vacant_key());
+            feed.idle.insert(&interest, self.slots.vacant_key());
             Place::Idle
         };
         WatchSlot(self.slots.insert(Watch {
@@ -158,7 +182,7 @@ impl<T> Watches<T> {
         };
         let feed = &mut self.feeds[watch.feed];
         feed.watches -= 1;
-        feed.idle.remove(&slot);
+        feed.idle.remove(&watch.interest, slot);
         if let Place::Queued(from) = watch.place {
             feed.leave(from);
         }
@@ -171,11 +195,15 @@ impl<T> Watches<T> {
     /// Goes on to a later state, and names the owners of watches that had nothing to take and have something now.
     pub fn advance(&mut self, keyspace: &Arc<Keyspace>, mut wake: impl FnMut(&T)) {
         let next = self.keyspace.revision() + 1;
+        if keyspace.compacted() > self.keyspace.compacted() {
+            self.compact(keyspace.compacted());
+        }
         self.keyspace = Arc::clone(keyspace);
         if self.count() == 0 || next > keyspace.revision() {
             return;
         }
-        if next < keyspace.compacted() {
+        let changes = keyspace.history.len() - keyspace.history.place(next);
+        if next < keyspace.compacted() || changes.saturating_mul(self.index.steps()) > MAX_STEPS {
             return self.jump(next, wake);
         }
         let mut concerned = Vec::new();
@@ -185,27 +213,40 @@ impl<T> Watches<T> {
             let audience = concerned.iter().map(|feed| self.feeds[*feed].watches).sum();
             for feed in &concerned {
                 let (feed, revision) = (&mut self.feeds[*feed], change.version.modified());
-                let mut idle = std::mem::take(&mut feed.idle);
-                idle.retain(|slot| {
-                    let watch = &mut self.slots[*slot];
-                    let wants = watch.interest.wants(&change.version);
-                    if wants {
-                        watch.place = feed.join(revision);
-                        wake(&watch.owner);
-                    }
-                    !wants
-                });
-                (feed.idle, feed.audience) = (idle, audience);
+                for slot in feed.idle.take(&change.version) {
+                    let watch = &mut self.slots[slot];
+                    watch.place = feed.join(revision);
+                    wake(&watch.owner);
+                }
+                feed.audience = audience;
                 feed.push(change);
             }
         }
     }
 
-    /// The member jumped ahead by a snapshot, so nobody was told of the revisions from `next` on.
+    /// Frees what a compaction has taken, except a little for readers that are about to take it.
+    fn compact(&mut self, revision: i64) {
+        self.summary.compact(revision);
+        let kept = self
+            .feeds
+            .iter()
+            .map(|(number, feed)| (feed.bytes_through(revision), number));
+        let mut kept: Vec<(u64, usize)> = kept.filter(|(bytes, _)| *bytes > 0).collect();
+        kept.sort_unstable();
+        let mut total = 0;
+        for (bytes, number) in kept {
+            total += bytes;
+            if total > MAX_KEPT_BYTES {
+                self.feeds[number].drop_through(revision);
+            }
+        }
+    }
+
+    /// No watch is told of the revisions from `next` on: they came in a snapshot, or are too many. Each reads the history.
     fn jump(&mut self, next: i64, mut wake: impl FnMut(&T)) {
         for (_, feed) in &mut self.feeds {
             feed.interrupt();
-            for slot in std::mem::take(&mut feed.idle) {
+            for slot in feed.idle.take_all() {
                 let watch = &mut self.slots[slot];
                 watch.place = Place::Behind(next.max(watch.interest.start));
                 wake(&watch.owner);
@@ -218,6 +259,7 @@ impl<T> Watches<T> {
         let keyspace = &self.keyspace;
         let mut batch = Batch {
             changes: Arc::default(),
+            bytes: 0,
             through: keyspace.revision(),
             more: false,
             audience: 0,
@@ -237,7 +279,8 @@ impl<T> Watches<T> {
                     most_bytes,
                 };
                 let wants = |version: &Version| interest.wants(version);
-                (batch.changes, next) = feed.run(order, |feed| fill(feed.since(from), wants, most_bytes));
+                (batch.changes, batch.bytes, next) =
+                    feed.run(order, |feed| fill(feed.since(from), wants, most_bytes));
                 batch.audience = feed.audience;
                 watch.place = next.map_or(Place::Idle, |next| feed.join(next));
                 feed.leave(from);
@@ -248,13 +291,21 @@ impl<T> Watches<T> {
             Place::Queued(from) | Place::Behind(from) => {
                 let wants =
                     |version: &Version| interest.span().contains(version.key()) && interest.wants(version);
-                (batch.changes, next) = fill(keyspace.changes_since(from), wants, most_bytes);
+                (batch.changes, batch.bytes, next) = match self.summary.skip(keyspace, interest.span(), from)
+                {
+                    ControlFlow::Break(from) if from <= keyspace.revision() => {
+                        (Arc::default(), 0, Some(from))
+                    }
+                    ControlFlow::Break(from) | ControlFlow::Continue(from) => {
+                        fill(keyspace.changes_since(from), wants, most_bytes)
+                    }
+                };
                 watch.place = next.map_or(Place::Idle, Place::Behind);
             }
         }
         match next {
             Some(next) => (batch.through, batch.more) = (next - 1, true),
-            None => drop(feed.idle.insert(slot)),
+            None => feed.idle.insert(interest, slot),
         }
         Ok(batch)
     }
@@ -267,21 +318,22 @@ fn fill<'a>(
     most_bytes: u64,
 ) -> Run {
     let (mut taken, mut revision, mut begins_at, mut bytes) = (Vec::new(), 0, 0, 0);
+    let mut earlier_bytes = 0;
     for (scanned, change) in changes.enumerate() {
         if change.version.modified() != revision {
-            (revision, begins_at) = (change.version.modified(), taken.len());
+            (revision, begins_at, earlier_bytes) = (change.version.modified(), taken.len(), bytes);
             if scanned >= MAX_SCANNED {
-                return (taken.into(), Some(revision));
+                return (taken.into(), earlier_bytes, Some(revision));
             }
         }
         if wants(&change.version) {
             bytes += change.bytes();
             if bytes > most_bytes && begins_at > 0 {
                 taken.truncate(begins_at);
-                return (taken.into(), Some(revision));
+                return (taken.into(), earlier_bytes, Some(revision));
             }
             taken.push(change.clone());
         }
     }
-    (taken.into(), None)
+    (taken.into(), bytes, None)
 }

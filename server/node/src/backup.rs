@@ -1,7 +1,7 @@
 //! A backup: one snapshot of the state as one file, in checked frames; how it is made, checked and read.
 //!
 //! ```text
-//! berth-backup 1\n                               name and version
+//! berth-backup 1\n                               name and version; 2 if the cluster's records are encrypted
 //! kind, length, bytes, CRC-32C of all three      frames: 1, 4, length and 4 bytes; numbers highest first
 //!   H  the head: a JSON document                 first
 //!   C  eight bytes of number and a chunk         as many as there are
@@ -11,6 +11,7 @@
 pub(crate) mod etcd;
 mod outdated;
 mod restore;
+pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,7 @@ use sha2::{Digest as _, Sha256};
 pub(crate) const MAX_BACKUPS: usize = 2;
 
 const MAGIC: &[u8] = b"berth-backup 1\n";
+const MAGIC_ENCRYPTED: &[u8] = b"berth-backup 2\n";
 /// What the first line begins with in every version.
 const NAME: &[u8] = b"berth-backup ";
 
@@ -73,6 +75,9 @@ pub struct BackupHead {
     pub taken: u64,
     /// The version of berth that made it.
     pub version: String,
+    /// Whether it has the records of a cluster of hosts, encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
 }
 
 /// What is wrong with a backup.
@@ -82,7 +87,7 @@ pub enum BackupError {
     #[error("it is no backup of berth")]
     Foreign,
     /// A later version made it.
-    #[error("it is a backup of format {found:?}, this program knows 1")]
+    #[error("it is a backup of format {found:?}, this program knows 1 and 2")]
     Version {
         /// The version it names.
         found: String,
@@ -136,7 +141,7 @@ impl BackupBody {
         }
         let mut out = Vec::with_capacity(PIECE_BYTES + 2 * CHUNK_BYTES);
         if let Some(head) = self.head.take() {
-            out.extend_from_slice(MAGIC);
+            out.extend_from_slice(if head.encrypted { MAGIC_ENCRYPTED } else { MAGIC });
             // Numbers and strings can always be written.
             put(&mut out, HEAD, &[&serde_json::to_vec(&head).unwrap_or_default()]);
         }
@@ -260,7 +265,7 @@ impl BackupCheck {
         if self.next == Next::Magic {
             let used = magic(ahead)?;
             if used > 0 {
-                self.hash.update(MAGIC);
+                self.hash.update(&ahead[..used]);
                 self.next = Next::Head;
             }
             return Ok(used);
@@ -336,10 +341,10 @@ fn whole(ahead: &[u8], most: usize) -> Result<Option<&[u8]>, &'static str> {
 
 /// The length of the first line, 0 if it is not whole yet.
 fn magic(ahead: &[u8]) -> Result<usize, BackupError> {
-    if ahead.starts_with(MAGIC) {
+    if ahead.starts_with(MAGIC) || ahead.starts_with(MAGIC_ENCRYPTED) {
         return Ok(MAGIC.len());
     }
-    if MAGIC.starts_with(ahead) {
+    if MAGIC.starts_with(ahead) || MAGIC_ENCRYPTED.starts_with(ahead) {
         return Ok(0);
     }
     let version = ahead.strip_prefix(NAME).ok_or(BackupError::Foreign)?;

@@ -49,6 +49,7 @@ pub(crate) fn limits(config: &NodeConfig) -> Limits {
         // Raft needs it to be longer than a heartbeat.
         election_ticks: count(election.div_ceil(tick_ms).max(heartbeat_ticks + 1)),
         snapshot_count: config.snapshot_count,
+        log_bytes: config.clients.shares().log.min(Limits::default().log_bytes),
         request_timeout_ms: election.saturating_mul(2).saturating_add(REQUEST_MS),
         ..Limits::default()
     }

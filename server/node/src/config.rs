@@ -1,5 +1,6 @@
 //! What a node is started with.
 
+use crate::budget::Shares;
 use crate::error::BootstrapError;
 use crate::tls::NodeTls;
 use berth_wire::prometheus::Page;
@@ -9,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -67,14 +69,31 @@ pub struct NodeConfig {
 /// Settings of a member whose cluster belongs to hosts that run containers together.
 #[derive(Clone, Debug)]
 pub struct HostsSettings {
-    /// Requests with this word in the header `Berth-Hosts-Key` come from a host. Only these may use the keys below
+    /// Requests with one of these in the header `Berth-Hosts-Key` come from a host. Only these may use the keys below
     /// `/_berth/cluster`, and they may change the members whatever the users of the store are.
-    pub key: String,
+    pub keys: watch::Receiver<HostsKeys>,
+    /// The file with the authority's private keys. The first one encrypts the cluster's records in backups.
+    pub authority_keys: PathBuf,
     /// Members that are added get votes only as long as that makes the number of voters odd: two voters are weaker than one. It
     /// can be switched off while the member runs.
     pub odd_voters: Arc<AtomicBool>,
     /// Answers what the page for people asks about hosts.
     pub pages: Arc<dyn HostPages>,
+}
+
+/// The secrets by which hosts are known. There are several while the cluster's authority is being replaced.
+#[derive(Clone, Default)]
+pub struct HostsKeys {
+    /// Those that are valid.
+    pub accepted: Vec<String>,
+    /// How often credentials were revoked. Each time, the connections of all hosts and members are closed.
+    pub revocations: u64,
+}
+
+impl std::fmt::Debug for HostsKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HostsKeys")
+    }
 }
 
 /// A document or a text, with its type; `None` if there is none.
@@ -121,6 +140,8 @@ impl NodeConfig {
 /// What clients may hold open, of all ports together where nothing else is said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientLimits {
+    /// The bytes of memory that the member divides among its keys, its log and its clients.
+    pub memory: u64,
     /// Connections; more wait in the kernel's queue until others end. A low limit of open files lowers it.
     pub connections: usize,
     /// Connections from one address (of IPv6, one /64 network); another one is closed at once.
@@ -134,12 +155,20 @@ pub struct ClientLimits {
 impl Default for ClientLimits {
     /// Enough for ten thousand watchers behind one address, and no address can take all the places.
     fn default() -> ClientLimits {
+        let memory = crate::budget::memory_limit();
         ClientLimits {
+            memory,
             connections: 20_000,
             connections_per_address: 16_000,
             watches: 20_000,
-            v3: V3Limits::default(),
+            v3: V3Limits::within(memory),
         }
+    }
+}
+
+impl ClientLimits {
+    pub(crate) fn shares(&self) -> Shares {
+        Shares::new(self.memory, self.v3.quota_bytes)
     }
 }
 
@@ -159,13 +188,10 @@ pub struct V3Limits {
 impl V3Limits {
     /// What fits into an entry of the log, beside the name of a user.
     pub const MAX_REQUEST_BYTES: usize = berth_replica::MAX_ENTRY_BYTES - (1 << 10);
-}
 
-impl Default for V3Limits {
     /// Those of etcd. The keyspace is in memory, so the quota is no more than a quarter of that.
-    fn default() -> V3Limits {
-        let system = rustix::system::sysinfo();
-        let memory = (system.totalram as u64).saturating_mul(system.mem_unit.into());
+    #[must_use]
+    pub fn within(memory: u64) -> V3Limits {
         V3Limits {
             quota_bytes: (memory / 4).min(2 << 30),
             request_bytes: 3 << 19,

@@ -7,7 +7,7 @@ use crate::hub::Hub;
 use crate::membership::Verdict;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
-use crate::requests::{Published, Request, Shared, WatchResponse};
+use crate::requests::{PendingReply, Published, Request, Shared, WatchResponse};
 use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
     SnapshotMark, Status,
@@ -54,7 +54,7 @@ pub(crate) struct Effects {
     pub(crate) shared: Arc<Shared>,
     pub(crate) hub: Hub,
     /// Writes without an answer; the replica bounds them.
-    pub(crate) proposals: HashMap<RequestId, oneshot::Sender<Reply>>,
+    pub(crate) proposals: HashMap<RequestId, PendingReply>,
     /// Quorum reads without an answer; the replica bounds them.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
     times: TimeObserver,
@@ -123,6 +123,16 @@ impl Effects {
 
     /// Lets readers see the state, before any answer tells of it.
     pub(crate) fn publish(&mut self, replica: &Replica, now: Millis) {
+        let (budget, store) = (&self.shared.budget, replica.store());
+        budget
+            .requires_login
+            .store(store.auth().is_enabled(), Ordering::Relaxed);
+        budget
+            .history_bytes
+            .store(store.history_bytes(), Ordering::Relaxed);
+        budget
+            .snapshot_backlog
+            .store(replica.snapshot_backlog(), Ordering::Relaxed);
         let status = replica.status();
         let position = Position::new(replica.store().index(), &status);
         if position == self.published {
@@ -257,8 +267,7 @@ impl Effects {
             Metrics::add(&self.shared.metrics.failed_writes, 1);
         }
         if let Some(answer) = self.proposals.remove(&reply.id) {
-            // Its client may have left.
-            drop(answer.send(reply));
+            answer.send(reply);
         }
     }
 

@@ -471,6 +471,7 @@ impl EventLoop {
             self.next_tick = now + self.tick_ms;
             self.replica.queue(Input::Tick, now);
             self.watch_room(now);
+            self.effects.shared.review_budget(self.replica.applied_bytes());
             self.effects.tick(self.replica.held_time(), now);
             if !self.effects.peers.cluster().serves_clients() {
                 self.effects.hub.cut();

@@ -1,24 +1,26 @@
 //! What the HTTP side holds of the event loop: a bounded way in, and the state as last published.
 
 mod changes;
+mod writes;
 
+use crate::budget::WAIT_TIMEOUT;
 use crate::clock::Clock;
 use crate::disk::{DiskFigures, FreeSpace, Identity};
-use crate::metrics::Metrics;
 use crate::peers::{Cluster, LogRoom};
 use crate::requests::{Published, Request, Shared, StateSnapshot, WatchRequest, WatchResponse};
-use berth_replica::{LeaseQuestion, Millis, Reply, ReplyError};
-use berth_store::{Command, Kind};
+use berth_replica::{LeaseQuestion, Millis, ReplyError};
+use berth_store::Kind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, TrySendError};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Requests that wait for the event loop; one more is refused with 503. As many as the replica takes.
+/// Requests that wait for the event loop; further ones wait outside. As many as the replica takes.
 pub(crate) const MAX_REQUESTS: usize = 4_096;
 
-/// Bytes of request bodies held at a time, from the first byte read to the answer; beyond, requests are refused with 503.
-const MAX_BODY_BYTES: usize = 64 << 20;
+/// How often a request tries again that waits for the queue, or for a snapshot.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why a request was turned away before the event loop saw it: certainly without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub(crate) enum Refusal {
     OldData,
     /// The disk has no room for more entries.
     DiskFull,
+    /// The keys have used up their share of the memory.
+    MemoryFull,
     /// Too many requests, or too many bytes of them, wait already.
     Overloaded,
     /// The event loop has ended.
@@ -43,20 +47,8 @@ pub(crate) struct Handle {
     pub(crate) clock: Clock,
     room: FreeSpace,
     pub(crate) figures: Arc<DiskFigures>,
-    bodies: Arc<AtomicUsize>,
-}
-
-/// Bytes of a request body that are accounted for; given back when dropped.
-#[derive(Debug)]
-pub(crate) struct Reserved {
-    bodies: Arc<AtomicUsize>,
-    bytes: usize,
-}
-
-impl Drop for Reserved {
-    fn drop(&mut self) {
-        self.bodies.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
+    /// Held while v2's history is being shortened.
+    trimming: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Handle {
@@ -76,7 +68,7 @@ impl Handle {
             clock,
             room,
             figures,
-            bodies: Arc::default(),
+            trimming: Arc::default(),
         }
     }
 
@@ -97,18 +89,6 @@ impl Handle {
         } else {
             Err(Refusal::OldData)
         }
-    }
-
-    /// Accounts for a body before it is read.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reserved, Refusal> {
-        let reserved = Reserved {
-            bodies: Arc::clone(&self.bodies),
-            bytes,
-        };
-        if self.bodies.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_BODY_BYTES {
-            return Err(Refusal::Overloaded);
-        }
-        Ok(reserved)
     }
 
     /// Whether a write can be taken. A member without room for more still passes them on to a leader that has some. Where the
@@ -140,27 +120,6 @@ impl Handle {
         self.cluster.without_level(kind.level(), proved)
     }
 
-    /// Carries out a write.
-    pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, Refusal> {
-        let sent = if self.takes(&kind) {
-            let (answer, reply) = oneshot::channel();
-            let command = Command::from(kind);
-            self.send(Request::Propose { command, answer }).map(|()| reply)
-        } else {
-            Err(Refusal::DiskFull)
-        };
-        match sent {
-            Ok(reply) => {
-                Metrics::add(&self.shared.metrics.writes, 1);
-                reply.await.map_err(|_| Refusal::Stopped)
-            }
-            Err(refusal) => {
-                Metrics::add(&self.shared.metrics.refused_writes, 1);
-                Err(refusal)
-            }
-        }
-    }
-
     /// Waits until the published state contains every write answered before this call, by any member.
     pub(crate) async fn quorum_read(&self) -> Result<Result<(), ReplyError>, Refusal> {
         // States are published before their writes are answered: with nobody else to ask, what is published will do.
@@ -180,14 +139,14 @@ impl Handle {
 
     async fn confirm(&self, question: Option<LeaseQuestion>) -> Result<Result<Millis, ReplyError>, Refusal> {
         let (answer, confirmed) = oneshot::channel();
-        self.send(Request::QuorumRead { question, answer })?;
+        self.enqueue(Request::QuorumRead { question, answer }).await?;
         confirmed.await.map_err(|_| Refusal::Stopped)
     }
 
     /// Opens a watch.
     pub(crate) async fn watch(&self, request: WatchRequest) -> Result<WatchResponse, Refusal> {
         let (answer, opening) = oneshot::channel();
-        self.send(Request::Watch { request, answer })?;
+        self.enqueue(Request::Watch { request, answer }).await?;
         opening.await.map_err(|_| Refusal::Stopped)
     }
 
@@ -203,6 +162,19 @@ impl Handle {
         self.shared.stage.fetch_max(stage, Ordering::Relaxed);
         // A loop with a full queue is awake anyway, and one that has ended needs no waking.
         drop(self.requests.try_send(Request::Wake));
+    }
+
+    /// Like [`Handle::send`], but waits while the queue is full.
+    async fn enqueue(&self, mut request: Request) -> Result<(), Refusal> {
+        for _ in 0..WAIT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
+            match self.requests.try_send(request) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Disconnected(_)) => return Err(Refusal::Stopped),
+                Err(TrySendError::Full(back)) => request = back,
+            }
+            Box::pin(tokio::time::sleep(RETRY_INTERVAL)).await;
+        }
+        Err(Refusal::Overloaded)
     }
 
     fn send(&self, request: Request) -> Result<(), Refusal> {

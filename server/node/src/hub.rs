@@ -142,7 +142,8 @@ impl Hub {
         let previous_receivers = before
             .as_ref()
             .map_or(0, |rendered| rendered.receivers.load(Ordering::Relaxed));
-        let lags = watcher.events.max_capacity() - watcher.events.capacity() >= LAGS;
+        let queued = watcher.events.max_capacity() - watcher.events.capacity();
+        let lags = queued >= LAGS;
         if let Some(before) = before.as_ref().filter(|_| lags) {
             // What waits for this reader counts, also where no other has asked for its text.
             drop(before.text());
@@ -155,9 +156,13 @@ impl Hub {
                 receivers: AtomicU32::new(0),
                 previous_receivers,
                 text: OnceLock::new(),
+                queued: OnceLock::new(),
                 waiting: Arc::clone(&self.shared.waiting),
             })
         });
+        if (1..LAGS).contains(&queued) {
+            rendered.account_as_queued();
+        }
         rendered.receivers.fetch_add(1, Ordering::Relaxed);
         self.rendered = Some(Arc::clone(&rendered));
         let is_full = lags && self.shared.waiting.is_full();

@@ -2,6 +2,9 @@
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
+/// What one byte can become.
+pub(crate) const MAX_ESCAPE_BYTES: usize = 6;
+
 /// A string with its quotes. Bytes that are no UTF-8 show as U+FFFD, one for each.
 pub(crate) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
@@ -10,6 +13,26 @@ pub(crate) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
         Err(_) => mended(out, bytes),
     }
     out.push(b'"');
+}
+
+/// An upper bound for the length of [`text`].
+pub(crate) fn text_len(bytes: &[u8]) -> usize {
+    let extra = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        0..0x20 | b'<' | b'>' | b'&' | 0xe2 => MAX_ESCAPE_BYTES - 1,
+        _ => 0,
+    };
+    let (blocks, rest) = bytes.as_chunks::<BLOCK>();
+    let escapes: usize = blocks
+        .iter()
+        .filter(|block| !is_plain(block))
+        .flatten()
+        .chain(rest)
+        .map(extra)
+        .sum();
+    let invalid =
+        str::from_utf8(bytes).map_or_else(|_| bytes.iter().filter(|byte| !byte.is_ascii()).count(), |_| 0);
+    bytes.len() + 2 + escapes + invalid * (MAX_ESCAPE_BYTES - 1)
 }
 
 fn mended(out: &mut Vec<u8>, bytes: &[u8]) {

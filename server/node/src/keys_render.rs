@@ -10,6 +10,45 @@ use time::format_description::well_known::Rfc3339;
 /// Room for everything but the values of a small answer.
 const GUESS: usize = 256;
 
+/// Up to this size a document's length is estimated without reading its values.
+const ROUGH_BYTES: usize = 128 << 10;
+
+/// About the length of [`got`].
+pub(crate) fn got_len(node: &NodeView) -> usize {
+    fn sum(node: &NodeView, len: fn(&[u8]) -> usize) -> usize {
+        let own = node_len(&node.key, node.value.as_deref(), len);
+        own + node.nodes.iter().map(|child| sum(child, len)).sum::<usize>()
+    }
+    estimate(|len| sum(node, len))
+}
+
+/// The same for [`event`] and [`transaction`].
+pub(crate) fn events_len(events: &[Arc<Event>]) -> usize {
+    let nodes = || {
+        events
+            .iter()
+            .flat_map(|event| event.prev.iter().chain([&event.node]))
+    };
+    estimate(|len| {
+        nodes()
+            .map(|node| node_len(&node.key, node.value.as_deref(), len))
+            .sum()
+    })
+}
+
+fn node_len(key: &Key, value: Option<&[u8]>, len: fn(&[u8]) -> usize) -> usize {
+    GUESS / 2 + len(key.as_bytes()) + value.map_or(0, len)
+}
+
+fn estimate(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
+    let rough = sum(|text| text.len() * json::MAX_ESCAPE_BYTES);
+    if rough <= ROUGH_BYTES {
+        rough
+    } else {
+        sum(json::text_len)
+    }
+}
+
 /// The document of a change, with its newline.
 pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
     let value = |node: &berth_store::EventNode| node.value.as_ref().map_or(0, |value| value.len());
@@ -75,7 +114,12 @@ pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets
 /// The document of a get, at a moment of cluster time.
 pub(crate) fn got(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
     let value = node.value.as_ref().map_or(0, |value| value.len());
-    let mut out = Vec::with_capacity(GUESS * (1 + node.nodes.len()) + value);
+    // A listing that grows by doubling would take up to twice its reservation.
+    let mut out = Vec::with_capacity(if node.nodes.is_empty() {
+        GUESS + value
+    } else {
+        got_len(node)
+    });
     begin(&mut out, "get");
     out.extend_from_slice(br#","node":"#);
     let lifetime = |node: &NodeView| Lifetime {

@@ -8,6 +8,7 @@
 mod address_limit;
 mod backup;
 mod bootstrap;
+mod budget;
 mod clients;
 mod clock;
 mod config;
@@ -19,6 +20,7 @@ mod forwarded_writes;
 mod freeing;
 mod handle;
 mod holder;
+mod host_access;
 mod http;
 mod hub;
 mod json;
@@ -47,11 +49,12 @@ mod waiting;
 
 pub use backup::{BackupCheck, BackupError, BackupHead, Restore, RestoreError, Restored, restore};
 pub use config::{
-    AutoCompaction, ClientLimits, HostPage, HostPages, HostsSettings, InitialCluster, InitialMember,
-    LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
+    AutoCompaction, ClientLimits, HostPage, HostPages, HostsKeys, HostsSettings, InitialCluster,
+    InitialMember, LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};
+pub use http::hosts::{HostWhitelist, MISDIRECTED};
 pub use node::Node;
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};
 pub use tls::{CallTls, NamedFile, NodeTls, TlsError, TlsProtocol, TlsSettings};

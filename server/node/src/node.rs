@@ -8,6 +8,7 @@ use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::event_loop::{self, Setup, Started};
 use crate::handle::Handle;
+use crate::host_access::{HostAccess, cluster_directory};
 use crate::listen::{BoundListener, listen};
 use crate::peers::{self, PeerServing};
 use crate::requests::stage;
@@ -19,6 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 /// Time for answering what is in flight at the end; connections that are not done by then are cut.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
@@ -41,7 +43,7 @@ pub struct Node {
     clients: Serving,
     figures: Option<Serving>,
     peers: Option<PeerServing>,
-    compactor: tokio::task::JoinHandle<()>,
+    _tasks: JoinSet<()>,
     client_addrs: Vec<SocketAddr>,
     client_urls: Vec<String>,
     peer_addr: Option<SocketAddr>,
@@ -80,15 +82,7 @@ impl Node {
             &config.client_listen,
             &config.tls.client_listen,
         )?;
-        let figure_listeners = match config.metrics_listen.as_slice() {
-            [] => None,
-            listed => {
-                let of = |secure| listed.iter().filter(move |(_, over_tls)| *over_tls == secure);
-                let [plain, secure] =
-                    [false, true].map(|kind| of(kind).map(|(at, _)| *at).collect::<Vec<_>>());
-                Some(listen("--listen-metrics", &plain, &secure)?)
-            }
-        };
+        let figure_listeners = listen_for_metrics(&config.metrics_listen)?;
         let peer_listeners = match config.peer_listen.as_slice() {
             [] => Vec::new(),
             addresses => listen("--listen-peer", addresses, &[])?,
@@ -109,18 +103,30 @@ impl Node {
             odd_voters: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.odd_voters)),
         })
         .await?;
-        let app = Arc::new(App::new(handle.clone(), &config));
+        let state = handle.snapshot().await.map_err(|_| NodeError::Ended)?.store;
+        let has_cluster_keys = state.has_traces_of(&cluster_directory());
+        let app = Arc::new(App::new(handle.clone(), &config, has_cluster_keys));
+        let access = config.hosts.as_ref().map(|hosts| HostAccess {
+            shared: Arc::clone(&handle.shared),
+            keys: hosts.keys.clone(),
+        });
+        let mut tasks: JoinSet<()> = access
+            .clone()
+            .map(HostAccess::close_revoked_clients)
+            .into_iter()
+            .collect();
+        tasks.spawn(v3::compact_by_itself(handle.clone(), config.auto_compaction));
         let figures = figure_listeners
             .map(|listeners| clients::serve_figures(listeners, loaded.clients.as_ref(), &app));
         let peer_tls = loaded.peers.filter(|_| config.tls.peer_listen);
         let peers = (!peer_listeners.is_empty())
-            .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster)));
+            .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster), access));
         if has_past {
             handle.cluster.look_around(config.initial_cluster.as_ref()).await;
         }
         let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
         Ok(Node {
-            compactor: tokio::spawn(v3::compact_by_itself(handle.clone(), config.auto_compaction)),
+            _tasks: tasks,
             handle,
             data_dir: config.data_dir.clone(),
             ended: Some(ended),
@@ -207,9 +213,16 @@ impl Node {
     }
 }
 
+fn listen_for_metrics(addresses: &[(SocketAddr, bool)]) -> Result<Option<Vec<BoundListener>>, NodeError> {
+    let of = |secure| addresses.iter().filter(move |(_, over_tls)| *over_tls == secure);
+    let [plain, secure] = [false, true].map(|kind| of(kind).map(|(at, _)| *at).collect::<Vec<_>>());
+    (!addresses.is_empty())
+        .then(|| listen("--listen-metrics", &plain, &secure))
+        .transpose()
+}
+
 impl Drop for Node {
     fn drop(&mut self) {
-        self.compactor.abort();
         self.clients.cut();
         if let Some(figures) = &self.figures {
             figures.cut();

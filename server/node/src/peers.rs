@@ -87,7 +87,7 @@ pub(crate) struct Cluster {
     token: Option<String>,
     pub(crate) timeouts: Timeouts,
     /// For members whose URLs are https.
-    tls: Option<Arc<Tls>>,
+    pub(crate) tls: Option<Arc<Tls>>,
     /// Members say where they are reached, and may say something else later. Else it is what the cluster was formed or changed with.
     members_move: bool,
     /// This member as its flags describe it.

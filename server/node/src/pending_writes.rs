@@ -53,14 +53,13 @@ impl PendingWrites {
             };
             self.bytes -= request.value_bytes();
             if let Request::Propose { answer, .. } = request {
-                // Its client may have left.
-                drop(answer.send(Reply {
+                answer.send(Reply {
                     id: RequestId(0),
                     outcome: Err(ReplyError::TimedOut),
                     index,
                     applied: status.applied,
                     term: status.term,
-                }));
+                });
             }
         }
     }
@@ -74,7 +73,7 @@ mod tests {
 
     fn write(bytes: usize) -> Request {
         let key = Key::parse("/k").expect("a key");
-        let (answer, _) = tokio::sync::oneshot::channel();
+        let (answer, _) = crate::requests::PendingReply::new(Default::default());
         Request::Propose {
             command: Command {
                 cluster_ms: 0,

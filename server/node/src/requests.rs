@@ -1,5 +1,6 @@
 //! What the event loop is asked for, and what it shares with those who ask.
 
+use crate::budget::{Budget, Permit};
 use crate::clock::ClockOffsets;
 use crate::config::ClientLimits;
 use crate::keys_render;
@@ -7,7 +8,7 @@ use crate::membership::{MembershipChange, Verdict};
 use crate::metrics::Metrics;
 use crate::send_cost::SendCost;
 use crate::v3_shared::V3Shared;
-use crate::waiting::{Backlog, EventShare, MAX_WAITING_BYTES};
+use crate::waiting::{Backlog, EventShare};
 use arc_swap::ArcSwap;
 use berth_replica::{LeaseQuestion, Millis, Reply, ReplyError, Status};
 use berth_store::{Command, Event, Key, Kind, Store, View, WatchId};
@@ -17,14 +18,14 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 
+/// What a change copies of a map that a reader still holds.
+const CHANGE_BYTES: u64 = 1 << 10;
+
 /// One thing the event loop is asked for.
 #[derive(Debug)]
 pub(crate) enum Request {
     /// A write; answered once.
-    Propose {
-        command: Command,
-        answer: oneshot::Sender<Reply>,
-    },
+    Propose { command: Command, answer: PendingReply },
     /// A linearizable read; the view published when the answer comes may serve it. With a question about a lease, the
     /// answer is the time that it has left.
     QuorumRead {
@@ -47,6 +48,31 @@ pub(crate) enum Request {
     SnapshotDone { index: u64, saved: bool },
     /// Look at [`Shared::stage`].
     Wake,
+}
+
+/// The way back to a writer. It holds the write's memory until the end, also if the client leaves before.
+#[derive(Debug)]
+pub(crate) struct PendingReply {
+    sender: oneshot::Sender<Reply>,
+    _permits: [Permit; 2],
+}
+
+impl PendingReply {
+    pub(crate) fn new(permits: [Permit; 2]) -> (PendingReply, oneshot::Receiver<Reply>) {
+        let (sender, receiver) = oneshot::channel();
+        (
+            PendingReply {
+                sender,
+                _permits: permits,
+            },
+            receiver,
+        )
+    }
+
+    pub(crate) fn send(self, reply: Reply) {
+        // Its client may have left.
+        drop(self.sender.send(reply));
+    }
 }
 
 impl Request {
@@ -121,6 +147,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) stage: AtomicU8,
     pub(crate) limits: ClientLimits,
+    pub(crate) budget: Arc<Budget>,
     /// What waits for slow readers.
     pub(crate) waiting: Arc<Backlog>,
     pub(crate) send_cost: SendCost,
@@ -136,10 +163,29 @@ impl Shared {
             metrics: Metrics::default(),
             stage: AtomicU8::new(stage::SERVING),
             limits,
-            waiting: Arc::new(Backlog::new(MAX_WAITING_BYTES)),
+            waiting: Arc::new(Backlog::new(limits.shares().responses)),
+            budget: Arc::new(Budget::new(limits.shares())),
             send_cost: SendCost::default(),
             closed: Mutex::new(Vec::new()),
         }
+    }
+
+    /// Follows the size of the state, after log entries of so many bytes.
+    pub(crate) fn review_budget(&self, applied_bytes: u64) {
+        let view = &self.published.load().view;
+        let changes = view.index().saturating_add(view.v3().counts().puts);
+        self.budget.check_pins(
+            applied_bytes.saturating_add(changes.saturating_mul(CHANGE_BYTES)),
+            view.bytes(),
+        );
+        // The alarm and the compactor begin before the keys' share refuses a write.
+        let others = view.bytes() - view.v3().bytes() + berth_replica::MAX_ENTRY_BYTES as u64;
+        self.v3.set_quota(
+            self.limits
+                .v3
+                .quota_bytes
+                .min(self.budget.shares.keys.saturating_sub(others)),
+        );
     }
 
     /// Watches that were let go of since the loop last looked.
@@ -172,19 +218,44 @@ pub(crate) struct RenderedEvent {
     pub(crate) receivers: AtomicU32,
     pub(crate) previous_receivers: u32,
     /// Accounted for while it waits for somebody. The event itself is in the history as well.
-    pub(crate) text: OnceLock<(Bytes, EventShare)>,
+    pub(crate) text: OnceLock<Bytes>,
+    /// Its values, once it stands behind other events. The history may drop it before it is rendered.
+    pub(crate) queued: OnceLock<EventShare>,
     pub(crate) waiting: Arc<Backlog>,
+}
+
+/// Keeps a text accounted for until the last connection has sent it.
+struct EventText {
+    text: Vec<u8>,
+    _share: EventShare,
+}
+
+impl AsRef<[u8]> for EventText {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
 }
 
 impl RenderedEvent {
     /// The document, with its newline.
     pub(crate) fn text(&self) -> Bytes {
-        let (text, _) = self.text.get_or_init(|| {
+        let text = self.text.get_or_init(|| {
             let text = keys_render::event(&self.event, self.times);
             let share = self.waiting.event(text.len());
-            (text.into(), share)
+            Bytes::from_owner(EventText { text, _share: share })
         });
         text.clone()
+    }
+
+    pub(crate) fn account_as_queued(&self) {
+        let values = self
+            .event
+            .prev
+            .iter()
+            .chain([&self.event.node])
+            .filter_map(|node| node.value.as_deref());
+        self.queued
+            .get_or_init(|| self.waiting.event(values.map(<[u8]>::len).sum()));
     }
 
     /// About how many watchers it goes to. The first of them may read this before the last is told, so the event before

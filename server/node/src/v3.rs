@@ -10,6 +10,7 @@
 
 mod call;
 mod compactor;
+mod complexity;
 mod concurrency;
 mod failure;
 pub(crate) mod gateway;

@@ -5,7 +5,7 @@ mod counts;
 pub(crate) use counts::{CODES, CallCounts, Counts};
 
 use berth_mvcc::{EventEncoder, Keyspace, Watches};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
@@ -62,7 +62,8 @@ pub(crate) struct V3Shared {
     encoder: Mutex<EventEncoder>,
     pub(crate) condition: watch::Sender<Condition>,
     pub(crate) counts: Counts,
-    quota: u64,
+    /// The configured one, or less where the keys of v2 leave no more.
+    quota: AtomicU64,
     is_full: AtomicBool,
 }
 
@@ -73,7 +74,7 @@ impl V3Shared {
             encoder: Mutex::default(),
             condition: watch::Sender::new(Condition::Serving),
             counts: Counts::default(),
-            quota,
+            quota: AtomicU64::new(quota),
             is_full: AtomicBool::new(false),
         }
     }
@@ -93,6 +94,14 @@ impl V3Shared {
         self.watches().advance(keyspace, |(bell, id)| bell.ring(*id));
     }
 
+    pub(crate) fn quota(&self) -> u64 {
+        self.quota.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_quota(&self, bytes: u64) {
+        self.quota.store(bytes, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_condition(&self, condition: Condition) {
         self.condition
             .send_if_modified(|current| std::mem::replace(current, condition) != condition);
@@ -100,7 +109,7 @@ impl V3Shared {
 
     /// Whether the alarm NOSPACE is on at this state. Members with the same quota agree on it, since they have the same state.
     pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
-        let (bytes, quota) = (keyspace.bytes(), self.quota);
+        let (bytes, quota) = (keyspace.bytes(), self.quota());
         let was_full = self.is_full.load(Ordering::Relaxed);
         let is_full = bytes > quota || was_full && bytes >= quota / 100 * RELIEF_PERCENT;
         if is_full != was_full && self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
@@ -109,7 +118,7 @@ impl V3Shared {
                     bytes,
                     quota,
                     "alarm NOSPACE: v3 refuses puts and new leases until keys are deleted and the history is compacted \
-                     (--quota-backend-bytes)"
+                     (--quota-backend-bytes, --memory-budget)"
                 );
             } else {
                 tracing::info!(bytes, quota, "the alarm NOSPACE is over");
@@ -127,6 +136,6 @@ impl V3Shared {
     /// Ends the alarm now, unless the state is above the quota.
     pub(crate) fn disarm(&self, keyspace: &Keyspace) {
         self.is_full
-            .store(keyspace.bytes() > self.quota, Ordering::Relaxed);
+            .store(keyspace.bytes() > self.quota(), Ordering::Relaxed);
     }
 }

@@ -7,11 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
-/// Bytes of answers and events that wait for slow readers, at a time. A few of the largest listings fit. At the bound, the
-/// connection whose reader has taken nothing for the longest time is cut, and streams that lag end.
-pub(crate) const MAX_WAITING_BYTES: usize = 128 << 20;
-
-/// The account of what waits.
+/// The account of what waits. At its bound, the connection whose reader has taken nothing for the longest time is cut, and
+/// streams that lag end.
 #[derive(Debug)]
 pub(crate) struct Backlog {
     most: usize,
@@ -58,8 +55,10 @@ impl Backlog {
         }
     }
 
-    /// An answer begins to wait. One that is larger than the bound may, if no other does.
+    /// A response begins to wait. It counts for at most 3/5 of the limit, so that the next event does not close the connection of
+    /// a large listing, while a second such listing does.
     pub(crate) fn answer(self: &Arc<Self>, bytes: usize) -> PendingAnswer {
+        let bytes = bytes.min(self.most / 5 * 3);
         let mut account = self.account();
         while account.bytes > self.most.saturating_sub(bytes) {
             let Some((_, (oldest, _))) = account.answers.pop_first() else {
@@ -168,9 +167,11 @@ mod tests {
         drop(first);
         assert_eq!(waiting.bytes(), 61, "what was cut is not counted twice");
         let mut large = waiting.answer(1_000);
-        assert!(is_cut(&mut second) && is_cut(&mut third) && !is_cut(&mut large));
-        assert!(waiting.is_full());
-        drop((second, third, large));
+        let event = waiting.event(10);
+        assert!(is_cut(&mut second) && !is_cut(&mut third) && !is_cut(&mut large));
+        let next = waiting.answer(1_000);
+        assert!(is_cut(&mut large));
+        drop((second, third, large, event, next));
         assert_eq!(waiting.bytes(), 0);
     }
 

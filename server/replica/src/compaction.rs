@@ -34,6 +34,8 @@ pub(crate) struct Snapshots {
     last: u64,
     /// Bytes applied since the last one was begun.
     bytes: u64,
+    /// Bytes applied since the member started.
+    pub(crate) total_bytes: u64,
     /// The one being written.
     writing: Option<u64>,
 }
@@ -45,6 +47,7 @@ impl Snapshots {
             most_bytes: limits.log_bytes,
             last,
             bytes: 0,
+            total_bytes: 0,
             writing: None,
         }
     }
@@ -52,6 +55,11 @@ impl Snapshots {
     /// An entry of this size was applied.
     pub(crate) fn weigh(&mut self, bytes: u64) {
         self.bytes += bytes;
+        self.total_bytes += bytes;
+    }
+
+    pub(crate) fn backlog(&self) -> u64 {
+        self.writing.map_or(0, |_| self.bytes)
     }
 
     /// Whether to take one at this applied index, after many entries that are [`LogIn::worth`] it or after many bytes; it counts as

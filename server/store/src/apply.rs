@@ -1,7 +1,7 @@
 //! The state, and the one way to change it.
 
 use crate::auth::{Auth, AuthOutcome};
-use crate::command::{Command, FIRST_LEVEL, Kind, Put, TRANSACTION_LEVEL, V3_LEVEL};
+use crate::command::{Command, FIRST_LEVEL, Kind, LIMITS_LEVEL, Put, TRANSACTION_LEVEL, V3_LEVEL};
 use crate::digest::mix;
 use crate::error::{StoreError, code};
 use crate::event::{Event, EventNode};
@@ -91,13 +91,20 @@ impl Store {
     /// The highest [`Kind::level`] among the commands that the state itself shows to have been carried out. Those that left no
     /// trace may have been of a higher one.
     pub fn level(&self) -> u16 {
-        if self.has_v3() {
+        if self.v3.token_key.is_some() {
+            LIMITS_LEVEL
+        } else if self.has_v3() {
             V3_LEVEL
         } else if self.leases.is_empty() {
             FIRST_LEVEL
         } else {
             TRANSACTION_LEVEL
         }
+    }
+
+    /// The bytes of the keys and values that only v2's history may still hold.
+    pub fn history_bytes(&self) -> usize {
+        self.history.bytes()
     }
 
     /// Counters of writes.

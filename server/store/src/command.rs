@@ -21,6 +21,9 @@ pub(crate) const TRANSACTION_LEVEL: u16 = 2;
 /// The level that brought the v3 API.
 pub const V3_LEVEL: u16 = 3;
 
+/// The level that brought transactions with limits, and the key for tokens.
+pub const LIMITS_LEVEL: u16 = 4;
+
 /// One replicated step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
@@ -136,8 +139,8 @@ impl Kind {
     /// of the log, so it is proposed only when all are known to speak that version. Once one is committed, that proves it.
     pub fn level(&self) -> u16 {
         let is_leased = self.put().is_some_and(|put| put.lease.is_some());
-        if matches!(self, Kind::V3(_)) {
-            V3_LEVEL
+        if let Kind::V3(command) = self {
+            command.write.level()
         } else if is_leased || matches!(self, Kind::Transaction(_)) {
             TRANSACTION_LEVEL
         } else {
@@ -173,6 +176,37 @@ impl Kind {
             | Kind::Auth(_)
             | Kind::Transaction(_)
             | Kind::V3(_) => None,
+        }
+    }
+
+    /// About the memory that it may add, with the directories above its keys.
+    pub fn memory_bytes(&self) -> usize {
+        if let Kind::V3(command) = self {
+            return command.write.memory_bytes();
+        }
+        let bytes = |put: &Put| {
+            let ends = put.key.ancestor_ends().chain([put.key.as_bytes().len()]);
+            ends.map(|end| end + crate::pages::NODE_BYTES).sum::<usize>() + put.value.len()
+        };
+        self.puts().map(bytes).sum::<usize>() + self.compared_bytes()
+    }
+
+    fn compared_bytes(&self) -> usize {
+        let bytes = |condition: &Condition| condition.prev_value.as_deref().map_or(0, <[u8]>::len);
+        if let Kind::CompareAndSwap(_, condition) | Kind::CompareAndDelete { condition, .. } = self {
+            bytes(condition)
+        } else if let Kind::Transaction(transaction) = self {
+            let conditions = transaction
+                .conditions
+                .iter()
+                .map(|one| one.key.as_bytes().len() + bytes(&one.condition));
+            let writes = transaction
+                .writes
+                .iter()
+                .map(|one| one.key().map_or(0, |key| key.as_bytes().len()) + one.compared_bytes());
+            conditions.chain(writes).sum()
+        } else {
+            0
         }
     }
 

@@ -16,12 +16,30 @@ pub(crate) struct History {
     newest: u64,
     /// Over all events so far.
     hash: u64,
+    bytes: usize,
+}
+
+/// An event's own value is either still in the tree or the previous value of a later event, unless its directory was removed.
+fn bytes(event: &Event) -> usize {
+    let values = [Some(&event.node), event.prev.as_ref()]
+        .map(|node| node.and_then(|node| node.value.as_deref()).map_or(0, <[u8]>::len));
+    event.node.key.as_bytes().len() + values[0].max(values[1])
 }
 
 impl History {
     /// Continues a history whose newest index and hash are known; the slots are pushed afterwards.
     pub(crate) fn restored(slots: VecDeque<Option<Arc<Event>>>, newest: u64, hash: u64) -> History {
-        History { slots, newest, hash }
+        let bytes = slots.iter().flatten().map(|event| bytes(event)).sum();
+        History {
+            slots,
+            newest,
+            hash,
+            bytes,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(crate) fn push(&mut self, event: Option<Arc<Event>>) {
@@ -30,8 +48,9 @@ impl History {
             None => mix(self.hash, 0),
         };
         if self.slots.len() == HISTORY_EVENTS {
-            self.slots.pop_front();
+            self.bytes -= self.slots.pop_front().flatten().as_deref().map_or(0, bytes);
         }
+        self.bytes += event.as_deref().map_or(0, bytes);
         self.slots.push_back(event);
         self.newest += 1;
     }

@@ -9,6 +9,13 @@ use std::sync::Arc;
 /// A page with more nodes is split. That, and the two ends of a range, cost a step for each node of a page.
 const PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
 
+/// About what a node takes in memory beside its key and value.
+pub(crate) const NODE_BYTES: usize = 200;
+
+fn bytes(key_bytes: usize, node: &Node) -> usize {
+    NODE_BYTES + key_bytes + node.value.as_deref().map_or(0, <[u8]>::len)
+}
+
 /// A node and its hash, which is kept so that nothing has to read a value again.
 type Hashed = (Arc<Node>, u64);
 
@@ -19,20 +26,26 @@ struct Page {
     hash: u64,
     /// How many of the nodes end some time.
     timed: usize,
+    bytes: usize,
 }
 
 impl Page {
     fn insert(&mut self, key: Key, new: Hashed) -> Option<Hashed> {
         self.hash = self.hash.wrapping_add(new.1);
         self.timed += usize::from(new.0.is_timed());
-        self.nodes.insert(key, new).inspect(|old| self.forget(old))
+        let key_bytes = key.as_bytes().len();
+        self.bytes += bytes(key_bytes, &new.0);
+        self.nodes
+            .insert(key, new)
+            .inspect(|old| self.forget(key_bytes, old))
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Hashed> {
-        self.nodes.remove(key).inspect(|old| self.forget(old))
+        self.nodes.remove(key).inspect(|old| self.forget(key.len(), old))
     }
 
-    fn forget(&mut self, (node, hash): &Hashed) {
+    fn forget(&mut self, key_bytes: usize, (node, hash): &Hashed) {
+        self.bytes -= bytes(key_bytes, node);
         self.hash = self.hash.wrapping_sub(*hash);
         self.timed -= usize::from(node.is_timed());
     }
@@ -54,6 +67,7 @@ pub(crate) struct Pages {
     /// Each has the keys from its own up to that of the next. None is empty.
     pages: OrdMap<Key, Page>,
     len: usize,
+    bytes: usize,
     /// The sum of the hashes of all nodes, so it does not depend on the order of writes.
     hash: u64,
 }
@@ -61,6 +75,10 @@ pub(crate) struct Pages {
 impl Pages {
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(crate) fn hash(&self) -> u64 {
@@ -76,6 +94,7 @@ impl Pages {
         let first = self.pages.get_prev(key.as_bytes());
         let first = first.map_or_else(Key::root, |(first, _)| first.clone());
         let is_last = self.pages.get_max().is_some_and(|(last, _)| *last == first);
+        self.bytes += bytes(key.as_bytes().len(), &node);
         let page = self.pages.entry(first).or_default();
         let old = page.insert(key.clone(), (Arc::new(node), hash));
         if page.nodes.len() > PAGE_NODES {
@@ -86,7 +105,7 @@ impl Pages {
         }
         self.len += 1;
         self.hash = self.hash.wrapping_add(hash);
-        old.map(|old| self.forget(old))
+        old.map(|old| self.forget(key.as_bytes().len(), old))
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Arc<Node>> {
@@ -96,10 +115,11 @@ impl Pages {
         if page.nodes.is_empty() {
             self.pages.remove(&first);
         }
-        Some(self.forget(old))
+        Some(self.forget(key.len(), old))
     }
 
-    fn forget(&mut self, (node, hash): Hashed) -> Arc<Node> {
+    fn forget(&mut self, key_bytes: usize, (node, hash): Hashed) -> Arc<Node> {
+        self.bytes -= bytes(key_bytes, &node);
         self.len -= 1;
         self.hash = self.hash.wrapping_sub(hash);
         node
@@ -114,6 +134,7 @@ impl Pages {
         let whole: Vec<Key> = whole.map(|(first, _)| first.clone()).collect();
         for page in whole.iter().filter_map(|first| self.pages.remove(first)) {
             self.len -= page.nodes.len();
+            self.bytes -= page.bytes;
             self.hash = self.hash.wrapping_sub(page.hash);
             let nodes = page.nodes.iter().filter(|(_, (node, _))| node.is_timed());
             nodes

@@ -8,7 +8,7 @@ use crate::key::{Key, Value, below};
 use crate::lease::Leases;
 use crate::stats::Stats;
 use crate::tree::{Lookup, Node, Tree};
-use crate::v3::{V3State, V3Write};
+use crate::v3::{TokenKey, V3State, V3Write};
 use berth_mvcc::Keyspace;
 use std::sync::Arc;
 
@@ -139,6 +139,33 @@ impl View {
             Kind::V3(command) => !command.write.grows() && !matches!(command.write, V3Write::Users(_)),
             Kind::Create(_) | Kind::CreateInOrder(_) | Kind::Tick | Kind::Bump | Kind::Auth(_) => false,
         }
+    }
+
+    /// Whether a command may make the state larger.
+    pub fn grows(&self, kind: &Kind) -> bool {
+        if let Kind::V3(command) = kind {
+            return command.write.grows();
+        }
+        kind.puts().any(|put| match self.tree.get(&put.key) {
+            Some(_) if matches!(kind, Kind::CreateInOrder(_)) => true,
+            Some(node) => put.value.len() > node.value.as_deref().map_or(0, <[u8]>::len),
+            None => true,
+        })
+    }
+
+    /// About the memory that the keys of both APIs take, with v3's history.
+    pub fn bytes(&self) -> u64 {
+        self.tree.bytes() as u64 + self.v3.keyspace.bytes()
+    }
+
+    /// Whether a node exists.
+    pub fn contains(&self, key: &Key) -> bool {
+        self.tree.contains(key)
+    }
+
+    /// The secret that v3's tokens are signed with; none before the first login.
+    pub fn token_key(&self) -> Option<&TokenKey> {
+        self.v3.token_key.as_ref()
     }
 
     /// How many nodes there are, hidden ones included.

@@ -99,6 +99,10 @@ impl Tree {
         self.nodes.len()
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.nodes.bytes()
+    }
+
     /// The sum of the hashes of all nodes.
     pub(crate) fn hash(&self) -> u64 {
         self.nodes.hash()

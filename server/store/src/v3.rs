@@ -10,11 +10,17 @@ pub(crate) use snapshot::{Records, Restoring, is_record};
 
 use crate::apply::{Applied, Store};
 use crate::auth::{Caller, UserChange};
-use berth_etcd3::kv::TxnRequest;
+use crate::command::{LIMITS_LEVEL, V3_LEVEL};
+use berth_etcd3::kv::{Operation, TxnRequest};
 use berth_etcd3::{Error, Message as _};
 use berth_mvcc::{Keyspace, Outcome};
 use imbl::OrdSet;
 use std::sync::Arc;
+
+/// About what a condition or a write takes in memory beside its bytes.
+const OPERATION_BYTES: usize = 256;
+/// About what a range takes in a transaction that writes: it keeps the parts of the map that the next write changes.
+pub const RANGE_BYTES: usize = 4 << 10;
 
 /// A write of the v3 API, and who asks for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +36,17 @@ pub struct V3Command {
 pub enum V3Write {
     /// A transaction, or a lone put or delete.
     Txn(TxnRequest),
+    /// The same with limits on its [`berth_mvcc::Cost`]. They are in the log, so that all members decide alike.
+    LimitedTxn {
+        /// The transaction.
+        txn: TxnRequest,
+        /// The most steps.
+        max_steps: u64,
+        /// The size of the keyspace that the values which it keeps must not pass.
+        quota: u64,
+    },
+    /// Sets the key for tokens, unless there is one.
+    SetTokenKey(TokenKey),
     /// Forgets the history before a revision.
     Compact(i64),
     /// Makes a lease.
@@ -49,6 +66,16 @@ pub enum V3Write {
     Users(UserChange),
 }
 
+/// The secret that tokens are signed with. Members replicate it, and no backup or snapshot for clients has it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct TokenKey(pub [u8; 32]);
+
+impl std::fmt::Debug for TokenKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TokenKey")
+    }
+}
+
 /// What a command of the v3 API came to.
 #[derive(Clone, Debug)]
 pub struct V3Applied {
@@ -63,21 +90,50 @@ pub struct V3Applied {
 pub(crate) struct V3State {
     pub(crate) keyspace: Arc<Keyspace>,
     pub(crate) held_learners: OrdSet<u64>,
+    pub(crate) token_key: Option<TokenKey>,
 }
 
 impl V3Write {
+    fn txn(&self) -> Option<&TxnRequest> {
+        if let V3Write::Txn(txn) | V3Write::LimitedTxn { txn, .. } = self {
+            Some(txn)
+        } else {
+            None
+        }
+    }
+
+    /// See [`crate::Kind::level`].
+    pub(crate) fn level(&self) -> u16 {
+        if matches!(self, V3Write::LimitedTxn { .. } | V3Write::SetTokenKey(_)) {
+            LIMITS_LEVEL
+        } else {
+            V3_LEVEL
+        }
+    }
+
     /// The bytes of what can be large in it.
     pub fn bytes(&self) -> usize {
-        if let V3Write::Txn(txn) = self {
-            txn.encoded_len()
-        } else {
-            0
-        }
+        self.txn().map_or(0, TxnRequest::encoded_len)
+    }
+
+    /// See [`crate::Kind::memory_bytes`].
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let Some(txn) = self.txn() else { return 0 };
+        let mut bytes = txn.encoded_len() + txn.compare.len() * OPERATION_BYTES;
+        txn.any(&mut |operation| {
+            bytes += match operation {
+                Operation::Range(_) => RANGE_BYTES,
+                Operation::Put(_) | Operation::Delete(_) => OPERATION_BYTES,
+                Operation::Txn(nested) => (1 + nested.compare.len()) * OPERATION_BYTES,
+            };
+            false
+        });
+        bytes
     }
 
     /// Whether it may make the keyspace larger.
     pub fn grows(&self) -> bool {
-        matches!(self, V3Write::Grant { .. }) || matches!(self, V3Write::Txn(txn) if txn.puts())
+        matches!(self, V3Write::Grant { .. }) || self.txn().is_some_and(TxnRequest::puts)
     }
 }
 
@@ -99,7 +155,10 @@ impl Store {
 
     /// Whether a command of v3 has left a trace. A state without is stored as members of earlier versions store it.
     pub(crate) fn has_v3(&self) -> bool {
-        !self.v3.keyspace.is_untouched() || !self.v3.held_learners.is_empty() || self.auth.revision() > 0
+        !self.v3.keyspace.is_untouched()
+            || !self.v3.held_learners.is_empty()
+            || self.auth.revision() > 0
+            || self.v3.token_key.is_some()
     }
 
     pub(crate) fn apply_v3(&mut self, command: &V3Command) -> Applied {
@@ -118,6 +177,19 @@ impl Store {
             V3Write::Txn(txn) => {
                 rights.check_txn(txn, keyspace)?;
                 return Arc::make_mut(keyspace).txn(txn).map(Some);
+            }
+            V3Write::LimitedTxn {
+                txn,
+                max_steps,
+                quota,
+            } => {
+                rights.check_txn(txn, keyspace)?;
+                keyspace.check_cost(txn, *max_steps, *quota)?;
+                return Arc::make_mut(keyspace).txn(txn).map(Some);
+            }
+            V3Write::SetTokenKey(key) => {
+                rights.check_root()?;
+                self.v3.token_key.get_or_insert(*key);
             }
             V3Write::Grant { id, ttl } => Arc::make_mut(keyspace).grant(*id, *ttl)?,
             V3Write::Revoke(id) => {

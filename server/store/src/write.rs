@@ -167,7 +167,7 @@ impl Store {
             .as_ref()
             .filter(|wanted| !wanted.is_empty() && *wanted != value)
         {
-            let [wanted, found] = [wanted, value].map(|value| readable(value));
+            let [wanted, found] = [wanted, value].map(|value| excerpt(value));
             differences.push(format!("[{wanted} != {found}]"));
         }
         if condition.prev_index != 0 && condition.prev_index != modified {
@@ -186,4 +186,13 @@ impl Store {
     fn refuse_blocked<T>(&self, key: &Key, file: usize) -> Result<T, StoreError> {
         self.refuse(code::NOT_A_DIRECTORY, key.prefix(file))
     }
+}
+
+/// The beginning of a value, for an error. Many short requests can fail on one long value at once.
+fn excerpt(value: &[u8]) -> String {
+    const MAX_BYTES: usize = 1 << 10;
+    if value.len() <= MAX_BYTES {
+        return readable(value).into_owned();
+    }
+    format!("{}...", readable(&value[..MAX_BYTES]))
 }

@@ -11,7 +11,9 @@ mod mutate;
 use berth_etcd3::Error;
 use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use berth_store::{Caller, Command, Kind, Store, UserChange, V3_LEVEL, V3Command, V3Write, restore};
+use berth_store::{
+    Caller, Command, Kind, Store, TokenKey, UserChange, V3_LEVEL, V3Command, V3Write, restore,
+};
 use mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
 
 fn put(key: &'static str, lease: i64) -> V3Write {
@@ -241,5 +243,56 @@ fn no_changed_snapshot_is_taken_for_a_state() {
         let input = inputs.next();
         let _naming = Naming { round, input: &input };
         assert_eq!(restore([([0; 8], &input)]).is_ok(), input == original);
+    }
+}
+
+#[test]
+fn the_limits_in_an_entry_decide_and_an_entry_without_them_applies_as_before() {
+    let mut store = Store::new();
+    let apply = |store: &mut Store, write| {
+        let command = Command::decode(&command(Caller::Cluster, write).encode()).unwrap();
+        store.apply(&command).unwrap().v3.unwrap().outcome.map(drop)
+    };
+    let put = |value: Vec<u8>| {
+        TxnRequest::only(PutRequest {
+            key: "k".into(),
+            ignore_value: value.is_empty(),
+            value: value.into(),
+            ..PutRequest::default()
+        })
+    };
+    apply(&mut store, V3Write::Txn(put(vec![7; 2_560]))).unwrap();
+    for (max_steps, quota, result) in [
+        (10, 9_000, Err(Error::TooMuchWork)),
+        (11, 5_000, Err(Error::NoSpace)),
+        (11, 9_000, Ok(())),
+    ] {
+        assert_eq!(
+            apply(
+                &mut store,
+                V3Write::LimitedTxn {
+                    txn: put(Vec::new()),
+                    max_steps,
+                    quota
+                }
+            ),
+            result
+        );
+    }
+    apply(&mut store, V3Write::Txn(put(Vec::new()))).unwrap();
+    for byte in [1, 2] {
+        apply(&mut store, V3Write::SetTokenKey(TokenKey([byte; 32]))).unwrap();
+    }
+    for mut store in [restore(store.chunks()).unwrap(), store] {
+        // One copy of the value, so a store that such puts have filled can start.
+        let values: Vec<_> = store
+            .v3()
+            .versions()
+            .map(|version| version.value().as_ptr_range())
+            .collect();
+        assert_eq!(values, vec![values[0].clone(); 3]);
+        assert_eq!(store.view().token_key(), Some(&TokenKey([1; 32])));
+        store.redact(&berth_store::Key::root());
+        assert_eq!(restore(store.chunks()).unwrap().level(), V3_LEVEL);
     }
 }

@@ -95,7 +95,7 @@ impl Machines {
         }
         note(&format!("copying berth to {}", machine.address));
         shell.install()?;
-        shell.service(&["configure", &settings, UNIT])?;
+        shell.service_with(&["configure", UNIT], &settings)?;
         shell.service(&["name", &machine.name])?;
         shell.service(&["certify", &machine.names.join(",")])?;
         shell.service(&["restart"])?;
@@ -110,11 +110,12 @@ impl Machines {
                 .advertise_addr
                 .iter()
                 .flat_map(|address| ["--advertise-addr", address]);
-            shell.service(
-                &["berth", "join", &token]
+            shell.service_with(
+                &["berth", "join", "-"]
                     .into_iter()
                     .chain(advertised)
                     .collect::<Vec<_>>(),
+                &token,
             )?;
             shell.service(&["listed"])?;
             host = own_host(&shell);

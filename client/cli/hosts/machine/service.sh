@@ -73,11 +73,12 @@ case $action in
         sync "$berth.new"
         mv -f "$berth.new" "$berth"
         ;;
-    # SETTINGS UNIT
+    # UNIT. The settings come on standard input, and may have a password.
     configure)
         mkdir -p "$etc"
-        printf %s "$1" > "$etc/berth.toml"
-        if has_systemd; then printf %s "$2" > /etc/systemd/system/berth.service; fi
+        (umask 077 && cat > "$etc/berth.toml.new")
+        mv -f "$etc/berth.toml.new" "$etc/berth.toml"
+        if has_systemd; then printf %s "$1" > /etc/systemd/system/berth.service; fi
         ;;
     # NAME
     name)

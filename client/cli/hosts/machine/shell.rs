@@ -1,12 +1,14 @@
 //! A shell on a machine: by the system's ssh, with its keys, its agent and its settings, or by the namespaces of a local machine.
 
 use std::fs::File;
+use std::io::{Seek as _, Write as _};
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
+use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{Machines, local};
 use crate::args::MachineScpArgs;
@@ -21,11 +23,10 @@ const AS_ROOT: &str =
     r#"echo berth-output; if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
 
 /// A machine that does not answer is given up after ten seconds, also in the middle of a command.
-const SSH_OPTIONS: [&str; 4] = [
+const SSH_OPTIONS: [&str; 3] = [
     "ConnectTimeout=10",
     "ServerAliveInterval=5",
     "ServerAliveCountMax=2",
-    "StrictHostKeyChecking=accept-new",
 ];
 
 /// ssh's exit code for a failure of its own.
@@ -57,13 +58,30 @@ fn options(access: &SshAccess) -> Vec<String> {
             words.extend([flag.to_owned(), file.clone()]);
         }
     }
+    if asks_about_new_keys(access, &words) {
+        words.extend(["-o", "StrictHostKeyChecking=accept-new"].map(str::to_owned));
+    }
     words
+}
+
+/// Whether the user's settings leave ssh at its default, which would ask a question. Any other choice of theirs stands.
+fn asks_about_new_keys(access: &SshAccess, options: &[String]) -> bool {
+    let settings = ssh_with(access, options, &["-G"]).stdin(Stdio::null()).output();
+    settings.is_ok_and(|settings| {
+        String::from_utf8_lossy(&settings.stdout)
+            .lines()
+            .any(|line| line == "stricthostkeychecking ask")
+    })
 }
 
 /// ssh up to the name of the machine.
 pub(super) fn ssh(access: &SshAccess, flags: &[&str]) -> Command {
+    ssh_with(access, &options(access), flags)
+}
+
+fn ssh_with(access: &SshAccess, options: &[String], flags: &[&str]) -> Command {
     let mut command = Command::new("ssh");
-    command.args(options(access)).args(flags);
+    command.args(options).args(flags);
     if !access.user.is_empty() {
         command.args(["-l", &access.user]);
     }
@@ -146,6 +164,14 @@ impl<'a> Shell<'a> {
         self.printed(&self.script(words, Stdio::null())?)
     }
 
+    /// The same with a secret on standard input. Every user of either machine can read arguments.
+    pub(super) fn service_with(&self, arguments: &[&str], secret: &str) -> anyhow::Result<String> {
+        let mut input = File::from(memfd_create("berth-input", MemfdFlags::CLOEXEC)?);
+        input.write_all(secret.as_bytes())?;
+        input.rewind()?;
+        self.printed(&self.script(arguments, input.into())?)
+    }
+
     /// Copies this program to the machine.
     pub(super) fn install(&self) -> anyhow::Result<()> {
         let program = File::open("/proc/self/exe").context("cannot read berth's own executable")?;
@@ -215,6 +241,8 @@ fn next_step(said: &str, is_of_ssh: bool) -> Option<&'static str> {
     }
     Some(if said.contains("Permission denied") {
         "Name a key that the machine accepts with --generic-ssh-key, or add it to your agent (ssh-add); ssh-copy-id installs one"
+    } else if said.contains("host key is known") {
+        "Your settings of ssh accept no unknown host key: check the machine's, and add it to known_hosts"
     } else if said.contains("Host key verification failed") {
         "If the machine was installed anew, remove its old key with ssh-keygen -R"
     } else {

@@ -44,6 +44,23 @@ impl EngineClient {
         refuse(&self.transport, &answer)
     }
 
+    /// Replaces the cluster's authority and its token. Returns the names of the hosts that were off, and have to join again.
+    ///
+    /// # Errors
+    /// As every request. The cluster works on after one, and the request can be repeated.
+    pub async fn replace_authority(&self) -> Result<Vec<String>, SdkError> {
+        self.ask(Call::new(Method::POST, format!("{API}/berth/authority")))
+            .await
+    }
+
+    /// What to do, if the other hosts have an authority that this one does not know.
+    ///
+    /// # Errors
+    /// As every request.
+    pub async fn authority_problem(&self) -> Result<Option<String>, SdkError> {
+        self.get("/berth/authority", &Query::new()).await
+    }
+
     /// Has the host join a cluster.
     ///
     /// # Errors

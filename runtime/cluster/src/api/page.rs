@@ -78,7 +78,10 @@ async fn is_healthy(joined: &Joined, name: &str) -> Option<bool> {
     if !is_host(&stream, &host.id) {
         return Some(false);
     }
-    let request = Request::get("/health").body(Full::default()).ok()?;
+    let request = Request::get("/health")
+        .header(berth_wire::cluster::HOSTS_KEY, joined.identity.own().key)
+        .body(Full::default())
+        .ok()?;
     let response = send(stream, request, HEALTH_TIMEOUT).await.ok()?;
     Some(response.status.is_success())
 }

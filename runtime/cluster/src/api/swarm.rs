@@ -81,6 +81,14 @@ pub(super) async fn update(
     respond(&())
 }
 
+pub(super) async fn replace_authority(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
+    respond(&cluster.replace_authority().await?)
+}
+
+pub(super) async fn authority_problem(InCluster(joined): InCluster) -> ApiResult {
+    respond(&joined.authority_problem().await)
+}
+
 /// Services, tasks, secrets and configs.
 pub(super) async fn unsupported(_: InCluster, method: Method, uri: Uri) -> ClusterError {
     let segments: Vec<_> = uri.path().split('/').skip(1).collect();

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
-use berth_sdk::{GetOptions, SetOptions};
-use berth_wire::cluster::JoinRequest;
-use http::Method;
+use berth_sdk::{DeleteOptions, GetOptions, SetOptions};
+use berth_wire::cluster::{DIRECTORY, HOSTS_KEY, JoinRequest};
+use http::{HeaderName, Method};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +24,7 @@ use crate::identity::random_id;
 use crate::identity::token::{MAX_ADDRESSES, Token};
 use crate::membership::join::{Admission, Applicant, PORT, address_towards, apply, serve_challenge};
 use crate::membership::roles::StoreRole;
+use crate::membership::rotation::key_header;
 use crate::state::commit::{write_error, write_host};
 use crate::transport::tls::{PeerTransport, Purpose, fingerprint};
 use berth_scheduler::keys::of as key;
@@ -105,6 +106,7 @@ impl Cluster {
             peer_port: PEER_PORT,
             is_member: true,
             key: random_id()? + &random_id()?,
+            other_keys: Vec::new(),
             since: now(),
             peers: Vec::new(),
             is_fixed: !advertise_addr.is_empty(),
@@ -127,12 +129,42 @@ impl Cluster {
     async fn found(&self, own: &OwnHost, listener: TcpListener) -> Result<(), ClusterError> {
         let role = StoreRole::Member(self.member_settings(own, None));
         self.half.change(role).await?;
+        self.clear_directory(own).await?;
         self.half.retire_saved_store()?;
         self.folder.set_host(own)?;
         self.begin(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.is_seen(own).await;
         self.half.advertise(self.advertised()).await
+    }
+
+    /// Until now any client could write the cluster's keys, such as the join token or a container, or let their parent expire.
+    async fn clear_directory(&self, own: &OwnHost) -> Result<(), ClusterError> {
+        self.half.accept_hosts_keys(own.accepted_keys(), false);
+        let store = self
+            .store
+            .clone()
+            .with_header(HeaderName::from_static(HOSTS_KEY), key_header(&own.key)?);
+        let cleared = async {
+            let parent = DIRECTORY.rsplit_once('/').map_or(DIRECTORY, |(parent, _)| parent);
+            let node = store.get(parent, GetOptions::default()).await?.event.node;
+            let planted = if node.dir && node.expiration.is_none() {
+                DIRECTORY
+            } else {
+                parent
+            };
+            let options = DeleteOptions {
+                recursive: true,
+                ..DeleteOptions::default()
+            };
+            store.delete(planted, &options).await
+        };
+        match cleared.await {
+            Err(error) if error.store_code() != Some(KEY_NOT_FOUND) => {
+                Err(ClusterError::internal("preparing the cluster's keys", &error))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Waits until this host sees itself among the hosts, with its lease: the next container may be placed here.
@@ -213,6 +245,7 @@ impl Cluster {
             return Err(already_joined());
         }
         self.half.check()?;
+        self.half.check_gateway()?;
         self.folder.check_space()?;
         let token = read_token(request)?;
         OwnKeys::select(&self.store, &self.settings.services, request).await?;

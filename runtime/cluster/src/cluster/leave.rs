@@ -278,7 +278,9 @@ fn check_remaining_members(state: &Confirmed, own: &str) -> Result<(), ClusterEr
 }
 
 /// Repeats a step that is safe to repeat.
-async fn retry<T, F: Future<Output = Result<T, SdkError>>>(step: impl Fn() -> F) -> Result<T, SdkError> {
+pub(super) async fn retry<T, F: Future<Output = Result<T, SdkError>>>(
+    step: impl Fn() -> F,
+) -> Result<T, SdkError> {
     let deadline = Instant::now() + STORE_TIMEOUT;
     loop {
         match step().await {
@@ -310,6 +312,7 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
         owner == Some(host) && keeps(id)
     });
     let mut writes: Vec<Write> = kept.map(|(id, _)| delete_tree(key("containers", id))).collect();
+    writes.push(Write::set(key("removed", host), "true"));
     // The host's document goes last: the scheduler moves the containers of a host without one.
     for (kind, exists) in [
         ("leases", state.leases.contains_key(host)),

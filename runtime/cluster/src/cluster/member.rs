@@ -120,7 +120,7 @@ fn settings(
         identity: folder.path(IDENTITY),
         authority: folder.path(AUTHORITY),
         certificate_name: HOST.to_owned(),
-        key: own.key.clone(),
+        authority_keys: folder.path(AUTHORITY_KEY),
         odd_voters: Arc::clone(odd_voters),
     }
 }
@@ -320,7 +320,8 @@ impl Cluster {
 
     /// Members take hosts in, and need the authority's key for that.
     async fn fetch_authority(&self, joined: &Joined) -> Result<(), ClusterError> {
-        if joined.identity.folder.read(AUTHORITY_KEY).is_ok() {
+        let _credentials = joined.identity.credentials.lock().await;
+        if joined.identity.folder.authority().is_some() {
             return Ok(());
         }
         let members = joined.store.view.borrow().members(&joined.identity.id);

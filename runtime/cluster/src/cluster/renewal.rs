@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use berth_scheduler::keys;
 use berth_sdk::{GetOptions, SetOptions};
-use berth_tls::{public_key, validity};
+use berth_tls::validity;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use super::Joined;
 use crate::error::ClusterError;
-use crate::identity::authority::{AUTHORITY_RENEWED_BEFORE, Pair, RENEWED_BEFORE, new_key};
+use crate::identity::authority::{AUTHORITY_RENEWED_BEFORE, RENEWED_BEFORE, is_same, new_key};
 use crate::identity::machine::now;
-use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY, IDENTITY};
+use crate::identity::own_host::{AUTHORITY, IDENTITY};
 use crate::membership::join::{Granted, RENEW, Renewal};
 use crate::transport::http::post_json;
 use crate::transport::tls::holds_for;
@@ -34,30 +34,26 @@ fn lasts(text: &str, time: Duration) -> bool {
     first(text).is_ok_and(|certificate| holds_for(&certificate).is_some_and(|rest| rest > time))
 }
 
-/// The authority, if this host has its key.
-fn own_authority(joined: &Joined) -> Option<Pair> {
-    Some(Pair {
-        key: joined.identity.folder.read(AUTHORITY_KEY).ok()?,
-        certificate: joined.identity.folder.read(AUTHORITY).ok()?,
-    })
-}
-
 /// Replaces the authority's certificate by another one for the same key.
 fn adopt(joined: &Joined, certificate: &str) -> Result<(), ClusterError> {
-    if public_key(&first(certificate)?) != public_key(&first(&joined.identity.folder.read(AUTHORITY)?)?) {
+    if !is_same(certificate, &joined.identity.folder.authority_certificate()?) {
         return Err(ClusterError::bad_request(
             "the new certificate is that of another authority",
         ));
     }
-    joined.identity.folder.write(AUTHORITY, certificate)?;
+    joined
+        .identity
+        .folder
+        .change_blocks(AUTHORITY, |all| drop(all.splice(..1, [certificate.to_owned()])))?;
     tracing::info!("the cluster's authority has a new certificate");
     joined.transport.reload()
 }
 
 /// Gets the host a new certificate when its own ends soon, or is not followed by the authority's present one.
 pub(super) async fn renew(joined: &Joined, is_agreed: &mut bool) -> Result<(), ClusterError> {
+    let _credentials = joined.identity.credentials.lock().await;
     let (authority, shown) = (
-        joined.identity.folder.read(AUTHORITY)?,
+        joined.identity.folder.authority_certificate()?,
         joined.identity.folder.read(IDENTITY)?,
     );
     let has_ended = !lasts(&authority, Duration::ZERO);
@@ -70,7 +66,7 @@ pub(super) async fn renew(joined: &Joined, is_agreed: &mut bool) -> Result<(), C
         ));
     }
     let (key, public_key) = new_key()?;
-    let mut chain = match own_authority(joined) {
+    let mut chain = match joined.identity.folder.authority() {
         Some(mut own) => {
             if has_ended {
                 own.certificate = own.renewed()?;
@@ -117,7 +113,8 @@ async fn ask(
 /// Takes the authority's certificate that the store has. When that one ends soon, the first member to see it puts a new one there.
 /// The store is asked once, and again when there is a reason.
 pub(super) async fn agree_on_authority(joined: &Joined, is_agreed: &mut bool) -> Result<(), ClusterError> {
-    let known = joined.identity.folder.read(AUTHORITY)?;
+    let _credentials = joined.identity.credentials.lock().await;
+    let known = joined.identity.folder.authority_certificate()?;
     let is_due = !lasts(&known, AUTHORITY_RENEWED_BEFORE);
     if *is_agreed && !is_due || !joined.store.view.borrow().is_known {
         return Ok(());
@@ -131,7 +128,9 @@ pub(super) async fn agree_on_authority(joined: &Joined, is_agreed: &mut bool) ->
     };
     let index = stored.as_ref().map(|node| node.modified_index);
     let stored = stored.and_then(|node| node.value);
-    let agreed = match (stored, own_authority(joined)) {
+    // That of a replaced authority, also from a backup, is overwritten.
+    let stored = stored.filter(|stored| is_same(stored, &known));
+    let agreed = match (stored, joined.identity.folder.authority()) {
         (Some(stored), _) if lasts(&stored, AUTHORITY_RENEWED_BEFORE) => stored,
         (_, Some(own)) => {
             let new = if is_due { own.renewed()? } else { own.certificate };

@@ -91,10 +91,9 @@ impl Cluster {
             return Ok(());
         }
         joined.upstreams.members.send_replace(members.clone());
-        joined
-            .upstreams
-            .announced
-            .send_modify(|announced| drop(announced.take_if(|member| members.contains(member))));
+        joined.upstreams.announced.send_modify(|announced| {
+            drop(announced.take_if(|(id, address)| members.contains(address) || !view.hosts.contains_key(id)))
+        });
         joined.identity.change_own(|own| own.peers = members).map(drop)
     }
 
@@ -180,7 +179,7 @@ async fn move_to(joined: &Joined, document: &HostDocument) -> Result<(), Cluster
     let members = joined.identity.own().peers;
     if request_members(
         &joined.transport,
-        &joined.identity.key,
+        &joined.identity.own().key,
         &members,
         (Method::PUT, &target),
         body,

@@ -6,7 +6,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SubjectPublicKeyInfo, date_time_ymd,
 };
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
 
+use super::own_host::{AUTHORITY, AUTHORITY_KEY, Folder};
 use crate::error::ClusterError;
 
 /// The name by which every host is called: the certificate says which one it is by its common name.
@@ -22,7 +26,7 @@ const AUTHORITY_HOLDS: Duration = Duration::from_secs(3650 * 86_400);
 pub(crate) const AUTHORITY_RENEWED_BEFORE: Duration = Duration::from_secs(1825 * 86_400);
 
 /// A certificate and its private key, in PEM.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Pair {
     pub(crate) certificate: String,
     pub(crate) key: String,
@@ -92,5 +96,54 @@ impl Pair {
         };
         let certificate = made().map_err(|error| failed(&error))?;
         Ok(certificate.pem() + &self.certificate)
+    }
+}
+
+/// The blocks of a PEM file.
+pub(crate) fn blocks(text: &str) -> Vec<String> {
+    const BEGIN: &str = "-----BEGIN ";
+    text.split(BEGIN)
+        .skip(1)
+        .map(|rest| format!("{BEGIN}{rest}"))
+        .collect()
+}
+
+/// Whether two certificates are for the same key.
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
+    public_key(one).is_some_and(|key| Some(key) == public_key(other))
+}
+
+fn public_key(certificate: &str) -> Option<Vec<u8>> {
+    berth_tls::public_key(&CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?)
+}
+
+impl Folder {
+    /// The certificate of the authority that signs.
+    pub(crate) fn authority_certificate(&self) -> Result<String, ClusterError> {
+        Ok(blocks(&self.read(AUTHORITY)?)
+            .into_iter()
+            .next()
+            .unwrap_or_default())
+    }
+
+    /// The same with its key, if this host has that.
+    pub(crate) fn authority(&self) -> Option<Pair> {
+        let certificate = self.authority_certificate().ok()?;
+        let public = public_key(&certificate)?;
+        let fits =
+            |key: &String| KeyPair::from_pem(key).is_ok_and(|key| public.ends_with(key.public_key_raw()));
+        let key = blocks(&self.read(AUTHORITY_KEY).ok()?).into_iter().find(fits)?;
+        Some(Pair { certificate, key })
+    }
+
+    /// Changes the blocks of a PEM file.
+    pub(crate) fn change_blocks(
+        &self,
+        file: &str,
+        change: impl FnOnce(&mut Vec<String>),
+    ) -> Result<(), ClusterError> {
+        let mut all = blocks(&self.read(file)?);
+        change(&mut all);
+        self.write(file, &all.concat())
     }
 }

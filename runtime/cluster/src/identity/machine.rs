@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use berth_wire::cluster::{FORMAT, HostDocument};
+use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
 
 /// A host's name stands in URLs and certificates.
 const MAX_NAME_BYTES: usize = 63;
@@ -35,6 +35,8 @@ pub(crate) fn describe(id: String, name: &str, version: &str, address: String, p
         memory: memory("MemTotal:"),
         is_member: false,
         since: now(),
+        // From its admission on: backups are not encrypted while a host lacks it.
+        facts: [(SECRETS_FACT.to_owned(), "1".to_owned())].into(),
         ..HostDocument::default()
     }
 }

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ClusterError;
 
-/// The files. Only hosts with a member of the store have the authority's key.
+/// The authority's certificate. While it is being replaced, others follow that are trusted too.
 pub(crate) const AUTHORITY: &str = "ca.pem";
-pub(crate) const AUTHORITY_KEY: &str = "ca-key.pem";
+/// Its private key, and behind it earlier ones, for old backups. Only hosts with a member of the store have this file.
+pub const AUTHORITY_KEY: &str = "ca-key.pem";
 /// The host's private key, its certificate and that of the authority. One file: two would have to be exchanged at the same time.
 pub(crate) const IDENTITY: &str = "host.pem";
 const HOST: &str = "host.json";
@@ -46,11 +47,20 @@ pub struct OwnHost {
     pub is_member: bool,
     /// The secret that all hosts of the cluster share.
     pub key: String,
+    /// Those that other hosts may use while the authority is being replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_keys: Vec<String>,
     /// When it joined, in seconds since 1970.
     pub since: i64,
     /// The ports of the other hosts, as they were last known.
     #[serde(rename = "entrances")]
     pub peers: Vec<String>,
+}
+
+impl OwnHost {
+    pub(crate) fn accepted_keys(&self) -> Vec<String> {
+        self.other_keys.iter().chain([&self.key]).cloned().collect()
+    }
 }
 
 impl Default for OwnHost {
@@ -66,6 +76,7 @@ impl Default for OwnHost {
             is_fixed: false,
             is_member: false,
             key: String::new(),
+            other_keys: Vec::new(),
             since: 0,
             peers: Vec::new(),
         }

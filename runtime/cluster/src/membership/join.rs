@@ -21,13 +21,14 @@ use crate::state::commit::is_conflict;
 use crate::state::commit::write_host;
 use crate::state::view::{Confirmed, View, host_port};
 use crate::transport::http::post_json;
-use crate::transport::tls::connect_pinned;
-use berth_scheduler::keys::{membership, of as key};
+use crate::transport::tls::{connect_pinned, is_unknown_authority};
+use berth_scheduler::keys::{membership, next_authority, of as key};
 
 /// The routes of the peer server.
 pub(crate) const JOIN: &str = "/join";
 pub(crate) const RENEW: &str = "/renew";
 pub(crate) const DUPLICATE: &str = "/duplicate";
+pub(crate) const ROTATE: &str = "/rotate";
 pub(crate) const MEMBER: &str = "/member";
 pub(crate) const AUTHORITY_KEY: &str = "/authority";
 
@@ -94,12 +95,18 @@ pub(crate) fn address_towards(other: SocketAddr) -> io::Result<IpAddr> {
 
 /// Tries one host after the other, and returns the response of the first that is reached.
 pub(crate) async fn apply(token: &Token, applicant: &Applicant) -> Result<Admission, ClusterError> {
-    let mut silent = Vec::new();
+    let (mut silent, mut foreign) = (Vec::new(), None);
     for endpoint in &token.addresses {
         match connect_pinned(endpoint, token.fingerprint).await {
             Ok(stream) => return post_json(stream, JOIN, applicant, RESPONSE_TIMEOUT).await,
+            Err(error) if is_unknown_authority(&error) => foreign = Some(endpoint),
             Err(error) => silent.push(format!("{endpoint}: {error}")),
         }
+    }
+    if let Some(endpoint) = foreign {
+        return Err(ClusterError::unavailable(format!(
+            "{endpoint} has no certificate of the token's authority: the token is outdated or of another cluster. berth up on a host of the cluster prints a new one"
+        )));
     }
     Err(ClusterError::unavailable(format!(
         "no host of the cluster is reached from here ({}): open its port {PORT} for this host, or name another address with \
@@ -174,21 +181,7 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
         |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
     loop {
         let state = Confirmed::read(host.store).await.map_err(failed)?;
-        if !state.hosts.contains_key(host.id) {
-            return Err(ClusterError::unavailable(format!(
-                "{} has left the cluster",
-                host.own
-            )));
-        }
-        let is_replaced =
-            |old: &&Arc<HostDocument>| old.is_member && old.id != asked.id && old.address == asked.address;
-        if let Some(old) = state.hosts.values().find(is_replaced) {
-            return Err(ClusterError::bad_request(format!(
-                "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm {0} on another host \
-                 and join again",
-                old.name, old.address
-            )));
-        }
+        check_state(&state, host, asked)?;
         // An interrupted join of the same machine has left a host that never reported anything.
         let ghost = state.hosts.values().find(|old| {
             let has_lived = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
@@ -205,17 +198,25 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
             prev_exist: Some(true),
             ..Condition::default()
         };
+        let same_authority = Condition {
+            key: next_authority(),
+            prev_exist: Some(false),
+            ..Condition::default()
+        };
         let text = serde_json::to_string(&document).unwrap_or_default();
         let mut transaction = Transaction {
-            conditions: vec![state.no_host_joined(), still_here],
+            conditions: vec![state.no_host_joined(), still_here, same_authority],
             writes: vec![
                 Write::set(key("hosts", &document.id), text),
                 Write::set(membership(), &document.id),
             ],
         };
-        transaction
-            .writes
-            .extend(ghost.map(|ghost| Write::delete(key("hosts", &ghost.id))));
+        transaction.writes.extend(ghost.into_iter().flat_map(|ghost| {
+            [
+                Write::set(key("removed", &ghost.id), "true"),
+                Write::delete(key("hosts", &ghost.id)),
+            ]
+        }));
         let written = match host.store.transaction(&transaction).await {
             Err(error) if error.knows_no_transactions() => write_host(host.store, &document, true).await,
             written => written.map(drop),
@@ -227,6 +228,29 @@ async fn register(host: &Host<'_>, asked: &HostDocument) -> Result<HostDocument,
             Err(error) => return Err(failed(error)),
         }
     }
+}
+
+fn check_state(state: &Confirmed, host: &Host<'_>, asked: &HostDocument) -> Result<(), ClusterError> {
+    if !state.hosts.contains_key(host.id) {
+        return Err(ClusterError::unavailable(format!(
+            "{} has left the cluster",
+            host.own
+        )));
+    }
+    if state.is_replacing_authority {
+        return Err(ClusterError::unavailable(
+            "the cluster's authority is being replaced. If that was interrupted, repeat berth up --new-authority; then use its token",
+        ));
+    }
+    let is_replaced =
+        |old: &&Arc<HostDocument>| old.is_member && old.id != asked.id && old.address == asked.address;
+    state.hosts.values().find(is_replaced).map_or(Ok(()), |old| {
+        Err(ClusterError::bad_request(format!(
+            "the member {0} has this host's address, {1}. If this machine replaces it, run berth hosts rm {0} on another host \
+             and join again",
+            old.name, old.address
+        )))
+    })
 }
 
 async fn check_secret(store: &EtcdClient, secret: &str) -> Result<(), ClusterError> {

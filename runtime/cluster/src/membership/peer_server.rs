@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_tls::{Probation, Unidentified};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -17,7 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -26,15 +27,22 @@ use tokio_rustls::server::TlsStream;
 use crate::error::ClusterError;
 use crate::identity::Identity;
 use crate::identity::authority::Pair;
-use crate::identity::own_host::{AUTHORITY, AUTHORITY_KEY as AUTHORITY_KEY_FILE};
-use crate::membership::join::{self, AUTHORITY_KEY, DUPLICATE, Granted, JOIN, MEMBER, RENEW};
+use crate::identity::own_host::AUTHORITY_KEY as AUTHORITY_KEY_FILE;
+use crate::membership::join::{self, AUTHORITY_KEY, DUPLICATE, Granted, JOIN, MEMBER, RENEW, ROTATE};
+use crate::membership::rotation::Rotation;
 use crate::state::ClusterStore;
+use crate::transport::first_request::{FirstRequest, refuse};
 use crate::transport::relay::Upstreams;
 use crate::transport::tls::PeerTransport;
 use crate::transport::tls::{Purpose, holds_for, probe_silence};
 
-/// Concurrent connections; further ones wait. Each stream from a container to another host's client has one.
+/// Connections of hosts to the engine, and as many to the store; further ones wait. Each stream from a container to another host's
+/// client has one.
 const CONNECTIONS: usize = 4_096;
+/// Connections that have shown no host's certificate, half of them from one address.
+const UNIDENTIFIED: usize = 1_024;
+/// For how long responses still reach a host that was removed.
+const LAST_RESPONSE: Duration = Duration::from_millis(250);
 /// A caller has its handshake done in this time.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// Timeout of a request to join or for a certificate.
@@ -44,7 +52,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a silent connection is checked for having been reset.
 const RESET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest request to join.
-const MAX_REQUEST_BYTES: usize = 64 << 10;
+const MAX_HEAD_BYTES: usize = 8 << 10;
+const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 /// What is behind the port.
 #[derive(Debug)]
@@ -53,6 +62,7 @@ pub(crate) struct PeerServer {
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
     pub(crate) upstreams: Arc<Upstreams>,
+    pub(crate) rotation: Arc<Rotation>,
     /// The socket of the engine.
     pub(crate) engine: PathBuf,
     /// Where the store of this host serves clients, if it is a member.
@@ -68,16 +78,18 @@ struct Caller {
 
 impl PeerServer {
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS));
+        let permits = Arc::new([Semaphore::new(CONNECTIONS), Semaphore::new(CONNECTIONS)]);
+        let mut unidentified = Unidentified::new(UNIDENTIFIED / 2, UNIDENTIFIED);
         loop {
-            // It is never closed.
-            let permit = Arc::clone(&permits).acquire_owned().await.ok();
             match listener.accept().await {
                 Ok((stream, caller)) => {
-                    let server = Arc::clone(&self);
+                    let (server, permits, probation) = (
+                        Arc::clone(&self),
+                        Arc::clone(&permits),
+                        unidentified.admit(caller.ip()),
+                    );
                     tokio::spawn(async move {
-                        let _permit = permit;
-                        if let Err(error) = server.serve_connection(stream).await {
+                        if let Err(error) = server.serve_connection(stream, probation, &permits).await {
                             tracing::debug!(%caller, %error, "a connection of another host ended");
                         }
                     });
@@ -90,11 +102,11 @@ impl PeerServer {
         }
     }
 
-    async fn serve_connection(&self, stream: TcpStream) -> io::Result<()> {
+    async fn handshake(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, Caller)> {
         stream.set_nodelay(true)?;
         probe_silence(&stream)?;
         let shaking = timeout(HANDSHAKE, self.transport.acceptor().accept(stream));
-        let mut stream = shaking.await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let stream = shaking.await.map_err(|_| io::ErrorKind::TimedOut)??;
         let (socket, session) = stream.get_ref();
         let shown = session.peer_certificates().and_then(|shown| shown.first());
         let caller = Caller {
@@ -104,39 +116,125 @@ impl PeerServer {
                 Some((name.to_string(), holds_for(shown).is_some()))
             }),
         };
-        let refused = || io::Error::new(io::ErrorKind::PermissionDenied, "no host of this cluster");
-        match Purpose::of(session.alpn_protocol()) {
-            Some(Purpose::Joining) => timeout(JOINING, self.serve_requests(stream, &caller))
-                .await
-                .map_err(|_| io::ErrorKind::TimedOut)?,
-            _ if !self.is_known(&caller).await.map_err(io::Error::other)? => Err(refused()),
-            Some(Purpose::Engine) => pipe(&mut stream, UnixStream::connect(&self.engine).await?).await,
-            Some(Purpose::Store) => {
-                let store = *self.member.borrow();
-                let store = store.ok_or(io::ErrorKind::NotConnected)?;
-                let member = TcpStream::connect(store).await?;
-                member.set_nodelay(true)?;
-                pipe(&mut stream, member).await
+        Ok((stream, caller))
+    }
+
+    async fn serve_connection(
+        &self,
+        stream: TcpStream,
+        probation: Probation,
+        [engine, store]: &[Semaphore; 2],
+    ) -> io::Result<()> {
+        let mut revoked = self.rotation.revoked.subscribe();
+        let identifying = async {
+            let (stream, caller) = self.handshake(stream).await?;
+            match (Purpose::of(stream.get_ref().1.alpn_protocol()), &caller.host) {
+                (Some(Purpose::Joining), _) => {
+                    timeout(JOINING, self.serve_requests(stream, &caller, &revoked))
+                        .await?
+                        .map(|()| None)
+                }
+                (Some(purpose), Some((host, true))) => Ok(Some((stream, purpose, host.clone()))),
+                _ => Err(not_admitted()),
             }
-            None => Err(refused()),
+        };
+        let Some((mut stream, purpose, host)) = probation
+            .run(identifying)
+            .await
+            .ok_or(io::ErrorKind::TimedOut)??
+        else {
+            return Ok(());
+        };
+        let forwarding = async {
+            if purpose == Purpose::Engine {
+                let _permit = timeout(HANDSHAKE, engine.acquire()).await?;
+                self.forward_to_engine(&mut stream, &host).await
+            } else {
+                let _permit = timeout(HANDSHAKE, store.acquire()).await?;
+                self.forward_to_store(&mut stream, &host).await
+            }
+        };
+        tokio::select! {
+            forwarded = forwarding => forwarded,
+            _ = revoked.changed() => Err(not_admitted()),
         }
     }
 
-    /// Whether the caller belongs to the cluster now. A host that was removed is out at once, whatever its certificate says.
-    async fn is_known(&self, caller: &Caller) -> Result<bool, ClusterError> {
-        let Some((host, true)) = &caller.host else {
-            return Ok(false);
-        };
-        Ok(!self.store.snapshot().is_known || self.store.has_host(host).await?)
+    /// A host that has just started cannot know who was removed meanwhile, until it has heard from a majority.
+    async fn require_host(&self, host: &str) -> Result<(), ClusterError> {
+        if self.store.has_host(host).await? {
+            Ok(())
+        } else {
+            Err(not_a_host())
+        }
+    }
+
+    async fn forward_to_engine(&self, caller: &mut TlsStream<TcpStream>, host: &str) -> io::Result<()> {
+        self.require_host(host).await.map_err(io::Error::other)?;
+        let engine = UnixStream::connect(&self.engine).await?;
+        tokio::select! {
+            biased;
+            () = self.store.removed(host) => Err(not_admitted()),
+            piped = pipe(caller, engine) => piped,
+        }
+    }
+
+    async fn forward_to_store(&self, caller: &mut TlsStream<TcpStream>, host: &str) -> io::Result<()> {
+        let address = (*self.member.borrow()).ok_or(io::ErrorKind::NotConnected)?;
+        let mut first = Vec::new();
+        if !self.store.snapshot().is_known {
+            // Gateways go on reading from a member that has restarted without a majority.
+            let request = FirstRequest::read(caller).await?;
+            if let Some(read) = request.as_stale_read()
+                && self.store.had_host(host).await
+            {
+                let mut member = TcpStream::connect(address).await?;
+                member.write_all(&read).await?;
+                copy(&mut member, caller).await?;
+                return caller.shutdown().await;
+            }
+            self.store.until_synced().await;
+            if !self.store.snapshot().is_known {
+                return refuse(
+                    caller,
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "the member has reached no majority since it started\n",
+                )
+                .await;
+            }
+            first = request.bytes;
+        }
+        self.require_host(host).await.map_err(io::Error::other)?;
+        let mut member = TcpStream::connect(address).await?;
+        member.set_nodelay(true)?;
+        member.write_all(&first).await?;
+        tokio::select! {
+            biased;
+            () = self.store.removed(host) => {}
+            piped = pipe(caller, &mut member) => return piped,
+        }
+        // A host that leaves still gets the response to the write that has removed it.
+        timeout(LAST_RESPONSE, copy(&mut member, caller)).await?.map(drop)
     }
 
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send,
         caller: &Caller,
+        revoked: &watch::Receiver<()>,
     ) -> io::Result<()> {
-        let service = service_fn(|request| async {
-            let (status, body) = match self.respond(request, caller).await {
+        let service = service_fn(|request: Request<Incoming>| async {
+            let is_rotation = request.uri().path() == ROTATE;
+            let response = self.respond(request, caller).await;
+            // A connection that was opened with revoked credentials must not get the new ones.
+            let is_revoked = revoked.has_changed().unwrap_or(true);
+            let (status, body) = match response.and_then(|body| {
+                if is_revoked && !is_rotation {
+                    Err(not_a_host())
+                } else {
+                    Ok(body)
+                }
+            }) {
                 Ok(body) => (StatusCode::OK, body),
                 Err(error) => (error.status(), error.to_string().into_bytes()),
             };
@@ -146,29 +244,25 @@ impl PeerServer {
         });
         let connection = http1::Builder::new()
             .keep_alive(false)
+            .max_buf_size(MAX_HEAD_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         connection.await.map_err(io::Error::other)
     }
 
     async fn respond(&self, request: Request<Incoming>, caller: &Caller) -> Result<Vec<u8>, ClusterError> {
         let path = request.uri().path().to_owned();
-        let not_a_host = || {
-            ClusterError::Forbidden(
-                "this host does not belong to the cluster: berth leave --force, and then berth join"
-                    .to_owned(),
-            )
-        };
         match (path.as_str(), &caller.host) {
             (JOIN, _) => {
+                let applicant = read(request).await?;
                 let host = join::Host {
                     id: &self.identity.id,
                     own: &self.identity.name(),
-                    key: &self.identity.key,
+                    key: &self.identity.own().key,
                     authority: self.authority()?,
                     store: &self.store.client,
                     view: self.store.view.borrow().clone(),
                 };
-                document(&join::admit(host, read(request).await?).await?)
+                document(&join::admit(host, applicant).await?)
             }
             // An old certificate is good for this: its host was away for longer than that holds.
             (RENEW, Some((host, _))) if self.store.has_host(host).await? => {
@@ -184,11 +278,24 @@ impl PeerServer {
                 }
                 document(&is_other)
             }
-            (MEMBER, Some(_)) if self.is_known(caller).await? => {
-                self.upstreams.announced.send_replace(Some(read(request).await?));
+            // A gateway needs this to reach a majority in the first place.
+            (MEMBER, Some((host, true)))
+                if !self.store.snapshot().is_known || self.store.has_host(host).await? =>
+            {
+                self.upstreams
+                    .announced
+                    .send_replace(Some((host.clone(), read(request).await?)));
                 document(&())
             }
-            (AUTHORITY_KEY, Some(_)) if self.is_known(caller).await? => {
+            (ROTATE, Some((host, true))) if self.store.has_host(host).await? => {
+                let (rotation, step) = (Arc::clone(&self.rotation), read(request).await?);
+                // A caller that leaves does not cut the step short.
+                let applied = tokio::spawn(async move { rotation.apply(&step).await }).await;
+                document(
+                    &applied.map_err(|error| ClusterError::internal("replacing the authority", &error))??,
+                )
+            }
+            (AUTHORITY_KEY, Some((host, true))) if self.store.has_host(host).await? => {
                 let text = self.identity.folder.read(AUTHORITY_KEY_FILE)?;
                 document(&Granted { text })
             }
@@ -198,18 +305,23 @@ impl PeerServer {
 
     /// Only hosts with a member have its key.
     fn authority(&self) -> Result<Pair, ClusterError> {
-        let folder = &self.identity.folder;
-        let key = folder.read(AUTHORITY_KEY_FILE).map_err(|_| {
+        self.identity.folder.authority().ok_or_else(|| {
             ClusterError::unavailable(format!(
                 "{} takes no hosts in: berth up names those that do",
                 self.identity.name()
             ))
-        })?;
-        Ok(Pair {
-            certificate: folder.read(AUTHORITY)?,
-            key,
         })
     }
+}
+
+fn not_a_host() -> ClusterError {
+    ClusterError::Forbidden(
+        "this host does not belong to the cluster: berth leave --force, and then berth join".to_owned(),
+    )
+}
+
+fn not_admitted() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, "no host of this cluster")
 }
 
 /// Both directions, each to its end. A caller that has closed its half and then gone is noticed only by TCP's keepalive.

@@ -15,6 +15,7 @@ use tokio::net::UnixListener;
 
 use crate::error::ClusterError;
 use crate::state::view::View;
+use crate::transport::relay::HostFilter;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(120);
@@ -32,6 +33,21 @@ pub trait StoreHalf: Debug + Send + Sync {
     /// # Errors
     /// When it belongs to a cluster that its flags name.
     fn check(&self) -> Result<(), ClusterError>;
+
+    /// Whether a gateway could serve clients as the store does now.
+    ///
+    /// # Errors
+    /// It names the flags that a gateway cannot obey.
+    fn check_gateway(&self) -> Result<(), ClusterError>;
+
+    /// `--host-whitelist`, for a gateway.
+    ///
+    /// # Errors
+    /// When the flags cannot be read.
+    fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError>;
+
+    /// Sets the keys by which a member knows hosts. With `revokes` it closes the connections of all hosts and members.
+    fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool);
 
     /// Closes the store to its clients, and serves its data on other ports until the next [`Self::change`]. Returns their URLs.
     fn isolate(&self) -> Working<'_, String>;
@@ -110,8 +126,8 @@ pub struct MemberSettings {
     pub authority: PathBuf,
     /// The name that certificates of other members have.
     pub certificate_name: String,
-    /// What all hosts of the cluster know.
-    pub key: String,
+    /// The authority's private keys.
+    pub authority_keys: PathBuf,
     /// Votes are given so that their number is odd, while this says so.
     pub odd_voters: Arc<AtomicBool>,
 }

@@ -10,7 +10,7 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::find::{is_stray, require_unshared_id};
+use super::find::is_stray;
 use super::head::Head;
 use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Route, Router};
@@ -75,6 +75,15 @@ impl Router {
              undo it. Repeat the command, by id after a rename, when berth hosts shows the hosts as ready. A host's own socket \
              works without the store"
         ))
+    }
+
+    /// Waits until the view is current for a container. If that has lost its name, a later write may have given the name to another.
+    async fn catch_up(&self, reference: &str, id: &str) {
+        self.store.catch_up(id).await;
+        let has_name = |one: Container| one.name() == reference.trim_start_matches('/');
+        if !id.starts_with(reference) && !self.placed(id).is_some_and(has_name) {
+            self.store.catch_up_fully().await;
+        }
     }
 
     /// The view has caught up during a command. That may have reached a copy whose name the cluster had given to a successor.
@@ -142,7 +151,7 @@ impl Router {
                 return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
-            if timeout_at(deadline, self.store.catch_up(&id)).await.is_err() {
+            if timeout_at(deadline, self.catch_up(reference, &id)).await.is_err() {
                 return Err(if has_left && !status.is_success() {
                     not_located()
                 } else {
@@ -265,7 +274,7 @@ impl Router {
         agrees: impl Fn(&ContainerInspect, &ContainerStatus) -> bool,
     ) -> Result<(), ClusterError> {
         let reported = async {
-            self.store.catch_up(id).await;
+            self.catch_up(reference, id).await;
             self.require_not_replaced(reference, id)?;
             loop {
                 let seen = self.engines.on(host).container(id).await;
@@ -301,7 +310,6 @@ impl Router {
         }
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        require_unshared_id(&self.store.snapshot(), reference, &id)?;
         // With `link` the request removes a link, and no container.
         if !self.is_placed(&host, &id) || head.flag("link") {
             return Ok(Route::Forward(host, target));

@@ -63,11 +63,12 @@ enum Checked {
 }
 
 /// Fails if a reference is the id of both a placed container and a stray copy of it. Lists show both under that id.
-pub(super) fn require_unshared_id(view: &View, reference: &str, id: &str) -> Result<(), ClusterError> {
-    let Some(placed) = view
+pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), ClusterError> {
+    let is_name = view.containers.values().any(|one| one.name() == reference);
+    let Some((id, placed)) = view
         .containers
-        .get(id)
-        .filter(|one| id.starts_with(reference) && one.name() != reference)
+        .iter()
+        .find(|(id, _)| !is_name && id.starts_with(reference))
     else {
         return Ok(());
     };

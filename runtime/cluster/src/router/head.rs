@@ -265,7 +265,7 @@ impl Head {
                 return Ok(None);
             }
             self.rest.reserve(self.rest.len());
-            if client.read_buf(&mut self.rest).await? == 0 {
+            if tokio::time::timeout(2 * super::IDLE_TIMEOUT, client.read_buf(&mut self.rest)).await?? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }

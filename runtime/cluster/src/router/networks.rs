@@ -158,12 +158,26 @@ impl Router {
                 .as_str()
                 .or_else(|| network_id_in(&view.status.get(host)?.inventory, name))
         });
-        if ids.collect::<BTreeSet<_>>().len() > 1 {
+        let ids: BTreeSet<&str> = ids.collect();
+        if ids.len() > 1 {
             let hosts: Vec<&str> = holders.iter().map(|(host, _)| view.host_name(host)).collect();
             return Err(ClusterError::Conflict(format!(
                 "each of {} has a network {name}: remove it by its id, or on the host that you mean",
                 hosts.join(", ")
             )));
+        }
+        if let (Some(id), Some((chosen, Value::Object(_)))) = (ids.first(), holders.first())
+            && self.engines.on(chosen).is_unused("network", id).await == Ok(true)
+        {
+            for (host, status) in view.status.iter() {
+                if host != chosen && network_id_in(&status.inventory, id).is_some() {
+                    let engine = self.engines.on(host);
+                    // A copy that stays is still listed, and the next removal finds it.
+                    if engine.is_unused("network", id).await.unwrap_or(false) {
+                        let _ = engine.remove_network(id).await;
+                    }
+                }
+            }
         }
         match holders.into_iter().next() {
             Some((host, Value::Null)) => Err(ClusterError::unavailable(format!(

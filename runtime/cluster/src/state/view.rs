@@ -190,6 +190,8 @@ pub(crate) struct Confirmed {
     view: View,
     /// The index of [`keys::membership`], if that key exists.
     membership: Option<u64>,
+    /// Whether [`keys::next_authority`] exists.
+    pub(crate) is_replacing_authority: bool,
 }
 
 impl Deref for Confirmed {
@@ -205,7 +207,13 @@ impl Confirmed {
     pub(crate) async fn read(store: &EtcdClient) -> Result<Self, SdkError> {
         let (listing, index) = list(store).await.map_err(Failures::into_error)?;
         let membership = listing.nodes.iter().find(|node| node.key == keys::membership());
+        let next = keys::next_authority();
         Ok(Self {
+            is_replacing_authority: listing
+                .nodes
+                .iter()
+                .flat_map(|node| &node.nodes)
+                .any(|node| node.key == next),
             membership: membership.map(|node| node.modified_index),
             view: View::of(listing, index, &View::default()),
         })

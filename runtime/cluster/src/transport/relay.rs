@@ -6,12 +6,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Method;
-use tokio::io::copy_bidirectional;
+use berth_wire::cluster::HOSTS_KEY;
+use http::{HeaderValue, Request, StatusCode, Uri};
+use sha2::{Digest as _, Sha256};
+use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -19,7 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::ClusterError;
 use crate::identity::random_id;
-use crate::transport::http::ask;
+use crate::transport::first_request::{FirstRequest, refuse};
+use crate::transport::http::send;
 use crate::transport::tls::{PeerTransport, Purpose, probe_closely, probe_silence};
 
 /// How long a member may take to report its health.
@@ -35,14 +37,27 @@ pub(crate) struct Relay {
     tasks: JoinSet<()>,
 }
 
+/// Checks the header `Host` of a request. The error is the body of the response.
+pub struct HostFilter(pub Arc<HostCheck>);
+
+type HostCheck = dyn Fn(&[u8]) -> Result<(), &'static str> + Send + Sync;
+
+impl std::fmt::Debug for HostFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HostFilter")
+    }
+}
+
 /// The members that a gateway can use.
 #[derive(Debug)]
 pub(crate) struct Upstreams {
     transport: Arc<PeerTransport>,
+    pub(crate) hosts_key: Arc<RwLock<HeaderValue>>,
+    filter: Option<HostFilter>,
     /// `HOST:PORT` of hosts with a member.
     pub(crate) members: watch::Sender<Vec<String>>,
-    /// One that has sent its address, until the store shows it among the members.
-    pub(crate) announced: watch::Sender<Option<String>>,
+    /// The id and address of one that has sent those, until the store shows it among the members, or not among the hosts.
+    pub(crate) announced: watch::Sender<Option<(String, String)>>,
     /// The one in use; empty before the first connection.
     current: watch::Sender<String>,
     /// Gateways begin with different members, which share the load.
@@ -124,9 +139,16 @@ async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
 }
 
 impl Upstreams {
-    pub(crate) fn new(transport: Arc<PeerTransport>, members: Vec<String>) -> Result<Self, ClusterError> {
+    pub(crate) fn new(
+        transport: Arc<PeerTransport>,
+        members: Vec<String>,
+        hosts_key: Arc<RwLock<HeaderValue>>,
+        filter: Option<HostFilter>,
+    ) -> Result<Self, ClusterError> {
         Ok(Self {
             transport,
+            hosts_key,
+            filter,
             members: watch::Sender::new(members),
             announced: watch::Sender::default(),
             current: watch::Sender::default(),
@@ -138,7 +160,7 @@ impl Upstreams {
     /// All members in the order in which they are tried: the current one first.
     fn candidates(&self) -> Vec<String> {
         let mut members = self.members.borrow().clone();
-        let announced = self.announced.borrow().clone();
+        let announced = self.announced.borrow().clone().map(|(_, address)| address);
         members.extend(announced.filter(|member| !members.contains(member)));
         let current = members
             .iter()
@@ -148,9 +170,32 @@ impl Upstreams {
         members
     }
 
+    fn hosts_key(&self) -> HeaderValue {
+        self.hosts_key
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Checks the first request, since a browser keeps a connection for one name. Returns what it has read.
+    async fn check_host(&self, client: &mut TcpStream) -> io::Result<Vec<u8>> {
+        let Some(HostFilter(check)) = &self.filter else {
+            return Ok(Vec::new());
+        };
+        let request = FirstRequest::read(client).await?;
+        let is_exempt = request.is_http2()
+            || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.hosts_key());
+        if !is_exempt && let Err(text) = check(request.header("host")) {
+            refuse(client, StatusCode::MISDIRECTED_REQUEST, text).await?;
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        Ok(request.bytes)
+    }
+
     async fn forward(&self, mut client: TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         probe_silence(&client)?;
+        let first = self.check_host(&mut client).await?;
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
         let mut current = self.current.subscribe();
         for address in self.candidates() {
@@ -163,6 +208,8 @@ impl Upstreams {
                 }
             };
             probe_closely(member.get_ref().0)?;
+            member.write_all(&first).await?;
+            member.flush().await?;
             // The first choice closes no connection.
             self.current.send_if_modified(|current| {
                 if current.is_empty() {
@@ -203,7 +250,10 @@ impl Upstreams {
         let Ok(member) = self.transport.call(address, Purpose::Store).await else {
             return Health::Unreachable;
         };
-        match ask(member, Method::GET, "/health", Bytes::new(), HEALTH_TIMEOUT).await {
+        let mut request = Request::default();
+        *request.uri_mut() = Uri::from_static("/health");
+        request.headers_mut().insert(HOSTS_KEY, self.hosts_key());
+        match send(member, request, HEALTH_TIMEOUT).await {
             Ok(response) if response.status.is_success() => Health::Healthy,
             Ok(_) | Err(_) => Health::Reachable,
         }

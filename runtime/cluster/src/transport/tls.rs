@@ -248,6 +248,17 @@ pub(crate) fn is_host(stream: &TlsStream<TcpStream>, id: &str) -> bool {
     certificate.and_then(berth_tls::common_name).as_deref() == Some(id)
 }
 
+/// Whether a call has failed because no trusted authority has signed the other host's certificate.
+pub(crate) fn is_unknown_authority(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(
+        cause,
+        Some(Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature
+        ))
+    )
+}
+
 /// Whether a certificate holds now; how long it still does.
 pub(crate) fn holds_for(certificate: &CertificateDer<'_>) -> Option<Duration> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;

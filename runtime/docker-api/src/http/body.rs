@@ -15,6 +15,9 @@ use crate::error::Failure;
 /// The largest JSON document: a create request may carry a whole seccomp profile, or all ports there are. Longer ones are refused.
 const MAX_JSON: usize = 16 * 1024 * 1024;
 
+/// A client that stops in the middle of one holds its memory for this long.
+const STALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
 /// Pieces of an upload between the socket and the extractor; then the client waits.
 const PIECES: usize = 16;
 
@@ -22,7 +25,11 @@ const PIECES: usize = 16;
 pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
     let mut body = request.into_body();
     let mut bytes = BytesMut::new();
-    while let Some(frame) = body.frame().await {
+    let stalled = |_| Failure::Body("nothing came for a minute".to_owned());
+    while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame())
+        .await
+        .map_err(stalled)?
+    {
         let frame = frame.map_err(|error| Failure::Body(error.to_string()))?;
         let Some(piece) = frame.data_ref() else {
             continue;

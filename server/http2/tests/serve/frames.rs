@@ -1,6 +1,10 @@
 //! Frames that well-behaved clients do not send, or send rarely.
 
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
+
 use crate::service::{Server, settle, soon};
+use mutate::{Mutator, Naming};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
@@ -111,13 +115,8 @@ async fn padding_priority_and_trailers_are_read_wherever_the_bytes_are_cut() {
 #[tokio::test(start_paused = true)]
 async fn a_broken_rule_ends_the_connection_with_its_reason() {
     let (protocol, flow_control, frame_size, compression, calm) = (1, 3, 6, 9, 11);
-    let filled = |stream| {
-        [
-            call(stream, "/deaf"),
-            frame(DATA, 0, stream, &[0; 16_384]).repeat(30),
-        ]
-        .concat()
-    };
+    // Calls that end by themselves hold the connection's window back.
+    let pending = |stream| [call(stream, "/slow"), frame(DATA, 1, stream, &[0; 16_384])].concat();
     let open_head = frame(HEADERS, 0, 1, b"");
     let cases = [
         (frame(DATA, 0, 0, b""), protocol),
@@ -134,7 +133,7 @@ async fn a_broken_rule_ends_the_connection_with_its_reason() {
             frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]),
             flow_control,
         ),
-        ([filled(1), filled(3), filled(5)].concat(), flow_control),
+        ((1..700).step_by(2).flat_map(pending).collect(), flow_control),
         (frame(SETTINGS, 0, 0, &[0; 5]), frame_size),
         (frame(PING, 0, 0, b"short"), frame_size),
         (frame(0xee, 0, 0, &[0; 16_385]), frame_size),
@@ -145,7 +144,7 @@ async fn a_broken_rule_ends_the_connection_with_its_reason() {
         ),
     ];
     for (number, (bytes, reason)) in cases.into_iter().enumerate() {
-        let (server, mut socket) = connect(4 << 20).await;
+        let (server, mut socket) = connect(8 << 20).await;
         socket.write_all(&bytes).await.expect("room");
         assert_eq!(answered(&mut socket, GOAWAY).await[0][7], reason, "case {number}");
         assert!(soon(server.ended).await.expect("no panic").is_err());
@@ -250,4 +249,80 @@ async fn damaged_connections_end_without_a_panic() {
         broken += u64::from(soon(server.ended).await.expect("no panic").is_err());
     }
     assert!(broken > rounds / 4 && broken < rounds, "{broken} of {rounds}");
+}
+
+fn with_timeout(stream: u32, path: &str) -> Vec<u8> {
+    frame(
+        HEADERS,
+        4,
+        stream,
+        &[&fields(path), &b"\x00\x0cgrpc-timeout\x051500m"[..]].concat(),
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_is_dropped_at_its_deadline() {
+    let (server, mut socket) = connect(1 << 20).await;
+    socket
+        .write_all(&[with_timeout(1, "/deaf"), with_timeout(3, "/echo")].concat())
+        .await
+        .expect("room");
+    answers(&mut socket).await;
+    assert_eq!(server.calls(), 2);
+    let ends = answered(&mut socket, HEADERS).await;
+    assert_eq!(
+        String::from_utf8_lossy(&ends.concat())
+            .matches("grpc-status\u{1}4")
+            .count(),
+        2
+    );
+    assert_eq!(server.calls(), 0);
+}
+
+/// Payloads are mutated inside of whole frames, so that most inputs get past the framing.
+#[tokio::test(start_paused = true)]
+async fn fuzz_a_connection_ends_with_a_reason_or_goes_on_serving() {
+    let words: &[&[u8]] = &[
+        b"\xbe",
+        b"\x3f\xe1\x1f",
+        b"\x7f\xff\xff\xff",
+        b"\0\x04\0\0\0\0",
+        b"99999999H",
+    ];
+    let payloads = ["/echo", "/slow", "/endless", "/metadata"].map(|path| with_timeout(1, path).split_off(9));
+    let mut mutator = Mutator::new("http2", payloads.to_vec(), words, 1 << 10);
+    let mut survivors = 0;
+    for round in 0..mutate::rounds(2_000) {
+        let mut input = [call(1, "/echo"), with_timeout(3, "/slow"), call(5, "/late")].concat();
+        for _ in 0..=mutator.noise.below(6) {
+            let (mut payload, noise) = (mutator.next(), &mut mutator.noise);
+            let (kind, flags, streams, length) = *noise.pick(&[
+                (DATA, 0, [1, 3], None),
+                (HEADERS, 4, [7, 9], None),
+                (RST_STREAM, 0, [1, 3], Some(4)),
+                (SETTINGS, 0, [0, 0], Some(6)),
+                (WINDOW_UPDATE, 0, [0, 1], Some(4)),
+                (PING, 0, [0, 0], Some(8)),
+            ]);
+            payload.resize(length.unwrap_or(payload.len()), 0);
+            let flags = flags | if noise.once_in(3) { noise.byte() } else { 0 };
+            input.extend(frame(kind, flags, *noise.pick(&streams), &payload));
+        }
+        let _naming = Naming { round, input: &input };
+        let (server, mut socket) = connect(1 << 20).await;
+        socket
+            .write_all(&[&input[..], &frame(PING, 0, 0, b"the last")].concat())
+            .await
+            .expect("room");
+        socket.shutdown().await.expect("an end");
+        let is_sound = soon(server.ended).await.expect("no panic").is_ok();
+        let frames = answers(&mut socket).await;
+        assert!(frames.iter().any(|(kind, _, payload)| if is_sound {
+            payload == b"the last"
+        } else {
+            *kind == GOAWAY
+        }));
+        survivors += u64::from(is_sound);
+    }
+    assert!(survivors > 0);
 }

@@ -28,6 +28,10 @@ impl Service for Methods {
     type Answer = BoxStream<'static, Result<Bytes, Status>>;
     type Call = BoxFuture<'static, Result<Self::Answer, Status>>;
 
+    fn ends_by_itself(&self, path: &str) -> bool {
+        path == "/slow"
+    }
+
     fn call(&self, path: &str, metadata: HeaderMap, body: RequestBody) -> Self::Call {
         let (path, held) = (path.to_owned(), self.clone());
         Box::pin(async move {
@@ -46,7 +50,7 @@ impl Service for Methods {
                     tokio::task::coop::consume_budget().await;
                     echo.boxed()
                 }
-                "/deaf" => std::future::pending().await,
+                "/deaf" | "/slow" => std::future::pending().await,
                 _ => return Err(failure()),
             };
             let count = move |_: &_| {

@@ -1,8 +1,9 @@
 //! What the watches of one span share: a change is queued once, however many they are.
 
 use super::Place;
+use super::idle::Idle;
 use crate::history::Change;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Changes that wait for the watches of a span. With more, the slowest watches fall behind.
@@ -17,15 +18,15 @@ pub(super) struct Order {
     pub(super) most_bytes: u64,
 }
 
-/// Whole revisions, and the first revision that was left.
-pub(super) type Run = (Arc<[Change]>, Option<i64>);
+/// Whole revisions, their bytes, and the first revision that was left.
+pub(super) type Run = (Arc<[Change]>, u64, Option<i64>);
 
 #[derive(Debug, Default)]
 pub(super) struct Feed {
     /// How many are open.
     pub(super) watches: usize,
     /// The slots of those that have nothing to take.
-    pub(super) idle: BTreeSet<usize>,
+    pub(super) idle: Idle,
     /// How many watches got the last change, those of other spans included.
     pub(super) audience: usize,
     /// How many watches read the queue, by the first revision that they have not had.
@@ -74,6 +75,22 @@ impl Feed {
             self.dropped = self.readers.pop_first().map_or(self.dropped, |(from, _)| from);
             self.trim();
         }
+    }
+
+    /// The bytes of the queued changes up to a revision.
+    pub(super) fn bytes_through(&self, revision: i64) -> u64 {
+        self.queue
+            .range(..self.place(revision + 1))
+            .map(Change::bytes)
+            .sum()
+    }
+
+    /// The readers that still need this revision fall behind.
+    pub(super) fn drop_through(&mut self, revision: i64) {
+        self.dropped = self.dropped.max(revision);
+        self.readers = self.readers.split_off(&(revision + 1));
+        self.last = None;
+        self.trim();
     }
 
     /// Changes are missing, so all readers fall behind.

@@ -28,6 +28,16 @@ impl Index {
         }
     }
 
+    /// The work of [`Index::find`].
+    pub(super) fn steps(&self) -> usize {
+        self.ranges.len() + self.prefixes.len()
+    }
+
+    /// How many spans are found by a scan.
+    pub(super) fn range_count(&self) -> usize {
+        self.ranges.len()
+    }
+
     pub(super) fn remove(&mut self, Interest { key, end, .. }: &Interest) {
         if end.is_empty() {
             self.keys.remove(key);

@@ -1,11 +1,12 @@
 //! From a backup, or a snapshot of etcd, to the data directory of a member of a new cluster.
 
 use crate::backup::etcd::{self, EtcdSnapshotError};
-use crate::backup::{BackupCheck, BackupError, BackupHead, outdated};
+use crate::backup::{BackupCheck, BackupError, BackupHead, outdated, secrets};
 use crate::bootstrap;
 use crate::config::InitialCluster;
 use crate::disk::{Disk, DiskError, Identity, NewMember};
 use crate::error::BootstrapError;
+use crate::host_access::cluster_directory;
 use berth_replica::{HardState, Member, Persist, Roster, SnapshotMark};
 use berth_store::{Restorer, Store};
 use berth_wire::transaction::Write;
@@ -30,6 +31,8 @@ pub struct Restore {
     pub initial_cluster: Option<InitialCluster>,
     /// A database of etcd may lack the checksum at its end.
     pub skip_hash_check: bool,
+    /// The file with the authority's private keys. Without it, the encrypted records of a cluster are left out.
+    pub authority_keys: Option<PathBuf>,
     /// Given the backup's keys about hosts and their containers, the values to set and the keys or directories to delete.
     pub cluster_writes: fn(&BTreeMap<String, String>) -> Vec<Write>,
 }
@@ -43,6 +46,8 @@ pub struct Restored {
     pub member: u64,
     /// The new cluster's id.
     pub cluster: u64,
+    /// Whether it has the records of hosts and containers.
+    pub has_hosts: bool,
 }
 
 /// Why nothing was restored.
@@ -71,6 +76,16 @@ pub enum RestoreError {
         path: PathBuf,
         /// What is wrong with it.
         source: EtcdSnapshotError,
+    },
+    /// The records of the cluster cannot be decrypted.
+    #[error(
+        "{} is missing or has no key for this backup: name the directory `cluster` of one of its members with --cluster-dir. A \
+         --data-dir with no such directory beside it gets the users' keys alone",
+        path.display()
+    )]
+    Key {
+        /// The file that was tried.
+        path: PathBuf,
     },
     /// Something is there already.
     #[error("--data-dir {}: it holds something already", path.display())]
@@ -104,6 +119,14 @@ pub enum RestoreError {
 pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError> {
     check_place(&options.data_dir)?;
     let (head, digest, mut store) = read(file, options.skip_hash_check)?;
+    match &options.authority_keys {
+        _ if !head.encrypted => {}
+        Some(path) => {
+            store = secrets::decrypt(&store, path, &head.id)
+                .ok_or_else(|| RestoreError::Key { path: path.clone() })?
+        }
+        None => store.erase(&cluster_directory()),
+    }
     let index = store.index();
     outdated::invalidate(&mut store, options);
     let new_member = new_member(options, &digest, store.index() - index)?;
@@ -290,6 +313,7 @@ fn fill(
 ) -> Result<Restored, RestoreError> {
     let mut opened = Disk::open(dir, new_member)?;
     let identity = opened.origin.identity;
+    let has_hosts = store.view().contains(&cluster_directory());
     let alone = Member {
         name: options.name.clone(),
         ..Member::bare(identity.member)
@@ -326,5 +350,6 @@ fn fill(
         head,
         member: identity.member,
         cluster: identity.cluster,
+        has_hosts,
     })
 }

@@ -15,6 +15,7 @@ use std::path::Path;
 
 fn head() -> BackupHead {
     BackupHead {
+        encrypted: false,
         id: "1".to_owned(),
         cluster: "c".to_owned(),
         member: "m".to_owned(),
@@ -114,7 +115,7 @@ fn other_files_and_later_versions_are_told_apart() {
         (b"berth-backup 1x", "it is no backup of berth"),
         (
             b"berth-backup 22\nH",
-            "it is a backup of format \"22\", this program knows 1",
+            "it is a backup of format \"22\", this program knows 1 and 2",
         ),
         (b"", "it is cut off at byte 0"),
     ] {
@@ -157,6 +158,7 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> Restore {
             existing: false,
         }),
         skip_hash_check: false,
+        authority_keys: None,
         cluster_writes: |_| Vec::new(),
     }
 }

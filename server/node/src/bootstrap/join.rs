@@ -38,7 +38,7 @@ pub(crate) async fn join(
         for url in &urls {
             match ask(url, tls).await {
                 Ok(info) if info.members.is_empty() => silent.push(format!("{url}: it is joining itself")),
-                Ok(info) => match fit(initial, own, info) {
+                Ok(info) => match fit(initial, own, info, tls.is_some_and(|tls| tls.is_mandatory())) {
                     Ok(new_member) => return Ok(new_member),
                     Err(error) => misfit = Some(error),
                 },
@@ -55,11 +55,13 @@ pub(crate) async fn join(
     }
 }
 
-/// What a first start makes of an answer, if that is the cluster that the flags describe.
+/// What a first start makes of an answer, if that is the cluster that the flags describe. Among hosts the certificate
+/// identifies the cluster, and the list of members may be outdated by a host that joins at the same time.
 fn fit(
     initial: &InitialCluster,
     own: &InitialMember,
     info: ClusterInfo,
+    is_host: bool,
 ) -> Result<NewMember, BootstrapError> {
     let members: Vec<Member> = info.members.into_iter().map(Member::from).collect();
     let at = |urls: &[String]| {
@@ -71,7 +73,7 @@ fn fit(
         name: own.name.clone(),
         urls: own.peer_urls.join(","),
     })?;
-    if initial.members.len() != members.len() {
+    if !is_host && initial.members.len() != members.len() {
         return Err(BootstrapError::Count {
             named: initial.members.len(),
             found: members.len(),
@@ -81,7 +83,7 @@ fn fit(
     if let Some(missing) = initial
         .members
         .iter()
-        .find(|member| at(&member.peer_urls).is_none())
+        .find(|member| !is_host && at(&member.peer_urls).is_none())
     {
         return Err(BootstrapError::Misnamed {
             name: missing.name.clone(),
@@ -171,7 +173,7 @@ mod tests {
         };
         let own = initial.members.iter().find(|member| member.name == "b");
         let new_member =
-            fit(&initial, own.expect("this member"), answer).map_err(|error| error.to_string())?;
+            fit(&initial, own.expect("this member"), answer, false).map_err(|error| error.to_string())?;
         assert!(new_member.joins);
         let names = new_member.founders.into_iter().map(|member| member.name);
         Ok((new_member.identity.expect("an identity").member, names.collect()))
@@ -187,6 +189,25 @@ mod tests {
         assert_eq!(check(TWO, "etcd-cluster", answer), Ok((5, names())));
         let unknown = info(None, &[(4, "", "http://h:1"), (5, "", "http://h:2")]);
         assert_eq!(check(TWO, "t", unknown), Ok((5, names())));
+    }
+
+    #[test]
+    fn a_host_joins_although_another_was_added_meanwhile() {
+        let initial = InitialCluster {
+            members: InitialCluster::parse(TWO).unwrap(),
+            token: "t".to_owned(),
+            existing: true,
+        };
+        let answer = info(
+            None,
+            &[
+                (4, "a", "http://h:1"),
+                (5, "", "http://h:2"),
+                (6, "", "http://h:3"),
+            ],
+        );
+        let member = fit(&initial, &initial.members[1], answer, true).unwrap();
+        assert_eq!(member.founders.len(), 3);
     }
 
     #[test]

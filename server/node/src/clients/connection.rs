@@ -1,14 +1,14 @@
 //! One connection: plain requests to keys by a loop of our own, all else by hyper; the pace it has to keep, and where its
 //! requests go.
 
+use crate::budget::Charge;
 use crate::clients::direct::{self, CommonHeaders, NextStep};
 use crate::clients::listener::Phase;
 use crate::clients::{http2, live};
-use crate::clock::Clock;
 use crate::handle::Refusal;
 use crate::http::MAX_TARGET_BYTES;
 use crate::http::cors::Cors;
-use crate::http::pace::{HEAD_MS, Pace, Paced};
+use crate::http::pace::{HEAD_MS, MAX_BUFFER_BYTES, Pace, Paced};
 use crate::http::path::{self, Path};
 use crate::http::socket::Socket;
 use crate::metrics::Metrics;
@@ -23,6 +23,7 @@ use axum::response::IntoResponse as _;
 use bytes::BytesMut;
 use http::{HeaderMap, Method, Request, StatusCode, Version, header};
 use http_body::Body as _;
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
@@ -40,9 +41,8 @@ use tokio::time::Instant;
 /// The head of a request: the target and 32 KiB of headers; a larger one is 431, as is one with more than 100 headers.
 const MAX_HEAD_BYTES: usize = MAX_TARGET_BYTES + (32 << 10);
 
-/// What a request hears whose host is not on the list; see [`crate::http::hosts`].
-const OTHER_HOST: &str =
-    "the host that the request names is not let in; --host-whitelist does that, and https needs none\n";
+/// What hyper holds for a connection with short requests.
+const HYPER_BYTES: usize = 20 << 10;
 
 /// What a port answers.
 #[derive(Debug)]
@@ -80,8 +80,13 @@ impl PortService {
                 return answer.map(Body::Routed);
             }
         };
-        if !pace.is_secure() && !app.hosts.let_in(request.headers()) {
-            return error::plain(StatusCode::MISDIRECTED_REQUEST, OTHER_HOST);
+        let is_host = || {
+            app.hosts_key
+                .as_ref()
+                .is_some_and(|key| key.is_shown(request.headers()))
+        };
+        if !pace.is_secure() && !app.hosts.let_in(request.headers()) && !is_host() {
+            return error::plain(StatusCode::MISDIRECTED_REQUEST, crate::http::hosts::MISDIRECTED);
         }
         let origin = app.cors.origin(request.headers());
         let mut answer = PortService::reply(app, routes, request, pace).await;
@@ -97,6 +102,7 @@ impl PortService {
         mut request: Request<Incoming>,
         pace: &Arc<Pace>,
     ) -> Answer {
+        request.extensions_mut().insert(Arc::clone(&pace.account));
         if let Some(name) = pace.client_name() {
             request.extensions_mut().insert(CertificateName(Arc::clone(name)));
         }
@@ -137,12 +143,24 @@ impl PortService {
                             return Refused::Failed(failure).into_response().map(Body::Routed);
                         }
                     }
+                    let charge = Arc::new(Mutex::new(pace.account.charge(0)));
+                    let request = request.map(|body| charged(body, Arc::clone(&charge)));
                     let Ok(answer) = routes.call(request).await.map_err(|error: Infallible| error);
                     answer.map(Body::Routed)
                 }
             },
         }
     }
+}
+
+/// Charges a body's bytes as they arrive, and a decoded copy of them. The routes bound its length.
+fn charged(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
+    axum::body::Body::new(body.map_frame(move |frame| {
+        let mut charge = charge.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = charge.bytes() + 2 * frame.data_ref().map_or(0, bytes::Bytes::len);
+        charge.set(bytes);
+        frame
+    }))
 }
 
 /// Whether what is there is told by the replicated state, and not by this process alone.
@@ -163,13 +181,11 @@ fn tells_data(path: &[u8]) -> bool {
 /// Serves a connection to its end.
 pub(crate) async fn serve<S: Socket>(
     socket: S,
-    client_name: Option<Arc<str>>,
+    pace: Arc<Pace>,
     port_service: &Arc<PortService>,
     shared: &Shared,
-    clock: Clock,
     mut phase: watch::Receiver<Phase>,
 ) {
-    let pace = Arc::new(Pace::new(clock).of_client(client_name, S::SECURE));
     let mut io = Paced::new(socket, pace);
     let mut is_new = true;
     loop {
@@ -187,11 +203,13 @@ pub(crate) async fn serve<S: Socket>(
                         None => return,
                     }
                 }
+                let _hyper = io.pace.account.charge(HYPER_BYTES);
                 let Some((back, answer)) = Box::pin(exchange(io, port_service, shared, &mut phase)).await
                 else {
                     return;
                 };
                 io = back;
+                io.buffer.set(0);
                 answer
             }
         };
@@ -257,6 +275,7 @@ async fn exchange<S: Socket>(
         // Our own pace has different limits for the first head and for the time between requests.
         .header_read_timeout(None)
         .max_header_size(MAX_HEAD_BYTES)
+        .max_buf_size(MAX_BUFFER_BYTES)
         .serve_connection(TokioIo::new(io), service);
     let mut look = pin!(tokio::time::sleep(Duration::from_millis(HEAD_MS)));
     let mut seen = Phase::Open;

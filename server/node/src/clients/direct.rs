@@ -3,6 +3,7 @@
 
 pub(crate) mod head;
 
+use crate::budget::Charge;
 use crate::clients::listener::Phase;
 use crate::clients::live::title_case;
 use crate::http::date::Date;
@@ -141,10 +142,7 @@ pub(crate) async fn serve<S: Socket>(
 /// What the buffer begins with.
 enum Buffered {
     /// A request, taken out of the buffer; what is held for its body is given back with the answer.
-    Request(
-        Result<AuthorizedRequest, Failure>,
-        Option<crate::handle::Reserved>,
-    ),
+    Request(Result<AuthorizedRequest, Failure>, Charge),
     /// The beginning of one; `true` if only its body lacks something.
     Part(bool),
     /// Something for hyper.
@@ -178,21 +176,19 @@ impl<S: Socket> Connection<'_, S> {
                 if ahead.len() < length {
                     return Buffered::Part(true);
                 }
-                // What has no body has nothing to account for.
-                let reserved = (head.body > 0).then(|| app.handle.reserve(head.body));
-                match reserved.transpose() {
-                    Ok(reserved) => {
-                        let body = &ahead[head.length..length];
-                        let admitted = app.handle.admit().map_err(Failure::from);
-                        let wanted = admitted.and_then(|()| wanted(&head, key, body));
-                        let permitted = wanted.and_then(|wanted| {
-                            let name = self.io.pace.client_name();
-                            auth::permit_bare(app, name.map(|name| &**name), key, wanted)
-                        });
-                        (permitted, reserved, length)
-                    }
-                    Err(refusal) => (Err(refusal.into()), None, length),
-                }
+                let body = &ahead[head.length..length];
+                let admitted = app.handle.admit().map_err(Failure::from);
+                let wanted = admitted.and_then(|()| wanted(&head, key, body));
+                let permitted = wanted.and_then(|wanted| {
+                    let name = self.io.pace.client_name();
+                    auth::permit_bare(app, name.map(|name| &**name), key, wanted)
+                });
+                // A short request is a part of what its connection is charged.
+                (
+                    permitted,
+                    self.io.pace.account.charge(2 * length.saturating_sub(READ_BYTES)),
+                    length,
+                )
             }
         };
         ahead.advance(length);

@@ -45,8 +45,10 @@ pub(crate) async fn is_spoken<S: Socket>(
 pub(crate) async fn serve<S: Socket>(io: Paced<S>, app: &Arc<App>, phase: &mut watch::Receiver<Phase>) {
     let calls = Calls {
         app: Arc::clone(app),
+        account: Arc::clone(&io.pace.account),
         certified: io.pace.client_name().cloned(),
     };
+    let mut buffers = io.buffer;
     let mut connection = Connection::new(Replayed::new(io.ahead.freeze(), io.socket), calls);
     let (shared, mut stall, mut seen) = (&app.handle.shared, Stall::default(), Phase::Open);
     while seen < Phase::Cut {
@@ -55,6 +57,7 @@ pub(crate) async fn serve<S: Socket>(io: Paced<S>, app: &Arc<App>, phase: &mut w
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => tracing::debug!(%error, "connection ended"),
                 Poll::Pending => {
+                    buffers.set(connection.buffered_bytes());
                     ready!(stall.poll(&mut connection, &shared.waiting, context));
                     Metrics::add(&shared.metrics.cut_connections, 1);
                 }

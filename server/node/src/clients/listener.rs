@@ -1,13 +1,16 @@
 //! Accepting clients, and the end of it.
 
 use crate::address_limit::AddressLimit;
+use crate::budget::{Account, Class};
 use crate::clients::connection::{self, PortService};
 use crate::clock::Clock;
+use crate::http::pace::Pace;
 use crate::http::socket::Socket;
 use crate::listen::BoundListener;
 use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::tls::{self, Tls};
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,6 +20,10 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 /// Descriptors that connections leave to the log, to snapshots and to whatever else runs in this process; of few, half.
 const OWN_FILES: usize = 256;
+
+/// What a connection is charged before its first request.
+const CONNECTION_BYTES: usize = 6 << 10;
+const TLS_CONNECTION_BYTES: usize = 24 << 10;
 /// A client of which nothing is heard for so long is asked whether it is still there, so often and at such intervals. A watch
 /// may be silent for days; one whose machine is gone would hold its place for ever.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -120,9 +127,12 @@ pub(crate) fn serve(
     let (phase, watched) = watch::channel(Phase::Open);
     // Nothing is ever sent: what counts is when all senders are gone.
     let (living, alive) = mpsc::channel(1);
+    let affordable = shared.budget.shares.connections / 4 * 3 / CONNECTION_BYTES;
     let port = Arc::new(Port {
-        places: Arc::new(Semaphore::new(places(most))),
-        address_limit: Arc::new(AddressLimit::new(shared.limits.connections_per_address)),
+        places: Arc::new(Semaphore::new(places(most.min(affordable)))),
+        address_limit: Arc::new(AddressLimit::new(
+            shared.limits.connections_per_address.min(affordable / 5 * 4),
+        )),
         port_service: Arc::new(port_service),
         shared,
         clock,
@@ -156,7 +166,7 @@ async fn accept_next(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
                 if warned.is_due() {
                     tracing::warn!(
                         connections = port.shared.metrics.connections.load(Ordering::Relaxed),
-                        "as many clients are connected as may be; more wait (--max-connections, limit of open files)"
+                        "as many clients are connected as may be; more wait (--max-connections, --memory-budget, limit of open files)"
                     );
                 }
                 let Ok(place) = Arc::clone(&port.places).acquire_owned().await else {
@@ -203,16 +213,33 @@ async fn serve_one(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port) {
     }
     let connections = &port.shared.metrics.connections;
     connections.fetch_add(1, Ordering::Relaxed);
-    match tls {
-        None => serve_on(socket, None, port).await,
-        // Boxed: plain connections need no room for it.
-        Some(tls) => Box::pin(serve_over(socket, tls, port)).await,
+    let account = port.shared.budget.open_account();
+    let _charge = account.charge(if tls.is_some() {
+        TLS_CONNECTION_BYTES
+    } else {
+        CONNECTION_BYTES
+    });
+    tokio::select! {
+        biased;
+        () = poll_fn(|context| account.poll_closed(context)) => {
+            tracing::debug!("a connection was closed to free its memory");
+            Metrics::add(&port.shared.metrics.cut_connections, 1);
+        }
+        () = serve_socket(socket, tls, port, &account) => {}
     }
     connections.fetch_sub(1, Ordering::Relaxed);
 }
 
+async fn serve_socket(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port, account: &Arc<Account>) {
+    match tls {
+        None => serve_on(socket, None, port, account).await,
+        // Boxed: plain connections need no room for it.
+        Some(tls) => Box::pin(serve_over(socket, tls, port, account)).await,
+    }
+}
+
 /// A handshake, and then requests; the handshake has a time of its own.
-async fn serve_over(socket: TcpStream, tls: &Arc<Tls>, port: &Port) {
+async fn serve_over(socket: TcpStream, tls: &Arc<Tls>, port: &Port, account: &Arc<Account>) {
     let mut phase = port.phase.clone();
     let accepted = tokio::select! {
         biased;
@@ -222,20 +249,16 @@ async fn serve_over(socket: TcpStream, tls: &Arc<Tls>, port: &Port) {
     // Who was refused was told, as was the log.
     if let Ok(stream) = accepted {
         let client_name = tls::client_name(&stream);
-        serve_on(stream, client_name, port).await;
+        if client_name.is_some() {
+            account.promote(Class::User);
+        }
+        serve_on(stream, client_name, port, account).await;
     }
 }
 
-async fn serve_on<S: Socket>(socket: S, client_name: Option<Arc<str>>, port: &Port) {
-    connection::serve(
-        socket,
-        client_name,
-        &port.port_service,
-        &port.shared,
-        port.clock,
-        port.phase.clone(),
-    )
-    .await;
+async fn serve_on<S: Socket>(socket: S, client_name: Option<Arc<str>>, port: &Port, account: &Arc<Account>) {
+    let pace = Arc::new(Pace::new(port.clock, Arc::clone(account)).of_client(client_name, S::SECURE));
+    connection::serve(socket, pace, &port.port_service, &port.shared, port.phase.clone()).await;
 }
 
 /// Lets the kernel find out that a client is gone without a word.

@@ -9,6 +9,7 @@ use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::v2::Answer;
 use crate::v2::body::Body;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
 use http_body::Body as _;
 use std::future::poll_fn;
@@ -27,6 +28,9 @@ const MAX_AHEAD_BYTES: usize = 8 << 10;
 /// Lines that came together are sent together, until they are this long.
 const MAX_WAITING_BYTES: usize = 64 << 10;
 
+/// A longer line is not copied for each of its watchers.
+const MAX_COPIED_BYTES: usize = 16 << 10;
+
 /// What the runtime's timers can tell apart; a shorter wait would become as long.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -39,13 +43,19 @@ pub(crate) async fn send<S: Socket>(
 ) -> io::Result<()> {
     let (parts, mut body) = answer.into_parts();
     let mut out = head(&parts.headers);
+    let mut long = None::<Bytes>;
     let mut open = true;
     let mut next_send = Instant::now();
     loop {
         if !out.is_empty() {
             let begun = Instant::now();
-            write(io, shared, &out).await?;
+            write(io, shared, &out, out.len()).await?;
             shared.send_cost.note(begun.elapsed());
+        }
+        if let Some(line) = long.take() {
+            // The event's text is accounted for once, for all its watchers.
+            write(io, shared, &line, 0).await?;
+            write(io, shared, if open { b"\r\n" } else { b"\r\n0\r\n\r\n" }, 0).await?;
         }
         if !open {
             return Ok(());
@@ -59,9 +69,9 @@ pub(crate) async fn send<S: Socket>(
             _ = phase.wait_for(|phase| *phase == Phase::Cut) => return Err(io::ErrorKind::ConnectionAborted.into()),
         };
         if let Some(line) = line {
-            chunk(&mut out, &line);
+            long = add_line(&mut out, line);
             // An end of the node in between is seen at the next turn, a client that left by the send.
-            let gathering = gather(&mut body, &mut out);
+            let gathering = gather(&mut body, &mut out, &mut long);
             if next_send > Instant::now() {
                 timeout_at(next_send, gathering).await.unwrap_or(Ok(()))?;
             } else {
@@ -74,17 +84,17 @@ pub(crate) async fn send<S: Socket>(
             }
         }
         open = !body.is_end_stream();
-        if !open {
+        if !open && long.is_none() {
             out.extend_from_slice(b"0\r\n\r\n");
         }
     }
 }
 
 /// Adds lines for as long as it is let, or until there is enough to send.
-async fn gather(body: &mut Body, out: &mut Vec<u8>) -> io::Result<()> {
-    while out.len() < MAX_WAITING_BYTES && !body.is_end_stream() {
+async fn gather(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>) -> io::Result<()> {
+    while long.is_none() && out.len() < MAX_WAITING_BYTES && !body.is_end_stream() {
         match next(body).await? {
-            Some(line) => chunk(out, &line),
+            Some(line) => *long = add_line(out, line),
             None => return Ok(()),
         }
     }
@@ -101,7 +111,7 @@ async fn at_once(gathering: impl Future<Output = io::Result<()>>) -> io::Result<
     .await
 }
 
-async fn next(body: &mut Body) -> io::Result<Option<bytes::Bytes>> {
+async fn next(body: &mut Body) -> io::Result<Option<Bytes>> {
     let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
     let frame = frame.transpose().map_err(io::Error::other)?;
     Ok(frame.and_then(|frame| frame.into_data().ok()))
@@ -121,7 +131,12 @@ async fn left<S: Socket>(io: &mut Paced<S>) -> io::Error {
     }
 }
 
-async fn write<S: Socket>(io: &mut Paced<S>, shared: &Shared, bytes: &[u8]) -> io::Result<()> {
+async fn write<S: Socket>(
+    io: &mut Paced<S>,
+    shared: &Shared,
+    bytes: &[u8],
+    own_bytes: usize,
+) -> io::Result<()> {
     let sent = match io.socket.try_write(bytes) {
         Ok(sent) if sent == bytes.len() && io.socket.try_flush().is_ok() => return Ok(()),
         Ok(sent) => sent,
@@ -129,7 +144,7 @@ async fn write<S: Socket>(io: &mut Paced<S>, shared: &Shared, bytes: &[u8]) -> i
         Err(error) => return Err(error),
     };
     let rest = &bytes[sent..];
-    let place = shared.waiting.answer(rest.len());
+    let place = shared.waiting.answer(own_bytes);
     let limit = Duration::from_millis(STALL_MS);
     let socket = &mut io.socket;
     let all = async {
@@ -145,6 +160,16 @@ async fn write<S: Socket>(io: &mut Paced<S>, shared: &Shared, bytes: &[u8]) -> i
         Metrics::add(&shared.metrics.cut_connections, 1);
         Err(io::ErrorKind::TimedOut.into())
     })
+}
+
+/// Adds a line as a chunk. Of a long line it adds only the length, and returns it: that is sent without a copy.
+fn add_line(out: &mut Vec<u8>, line: Bytes) -> Option<Bytes> {
+    if line.len() <= MAX_COPIED_BYTES {
+        chunk(out, &line);
+        return None;
+    }
+    out.extend_from_slice(format!("{:x}\r\n", line.len()).as_bytes());
+    Some(line)
 }
 
 fn chunk(out: &mut Vec<u8>, data: &[u8]) {

@@ -13,9 +13,18 @@ const PAUSE: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_millis(10);
 
 impl Handle {
+    pub(crate) const PLAIN_URL_ERROR: &str =
+        "the members of a cluster of hosts have https URLs; berth join adds them";
+
     /// Carries out a change, or gives why not. It waits for a leader, and for other changes that are being made, as long as a
     /// write would.
     pub(crate) async fn change(&self, change: MembershipChange) -> Verdict {
+        if let MembershipChange::Add { peer_urls, .. } | MembershipChange::Move { peer_urls, .. } = &change
+            && self.cluster.tls.as_ref().is_some_and(|tls| tls.is_mandatory())
+            && !peer_urls.iter().all(|url| url.starts_with("https://"))
+        {
+            return Verdict::Unsafe(Self::PLAIN_URL_ERROR.to_owned());
+        }
         let end = Instant::now() + self.cluster.timeouts.change;
         let before = self.published().status.leader;
         loop {

@@ -2,29 +2,39 @@
 
 use http::{HeaderMap, header};
 
+/// The body of the response to a request for another host.
+pub const MISDIRECTED: &str =
+    "the host that the request names is not let in; --host-whitelist does that, and https needs none\n";
+
 /// The hosts that are let in; none: all.
 #[derive(Debug, Default)]
-pub(crate) struct Hosts {
+pub struct HostWhitelist {
     listed: Vec<String>,
 }
 
-impl Hosts {
-    pub(crate) fn new(list: &[String]) -> Hosts {
+impl HostWhitelist {
+    /// From the values of `--host-whitelist`.
+    pub fn new(list: &[String]) -> HostWhitelist {
         let any = list.iter().any(|host| host.trim() == "*");
         let named = list.iter().map(|host| host.trim().to_owned());
-        Hosts {
+        HostWhitelist {
             listed: named.filter(|host| !any && !host.is_empty()).collect(),
         }
     }
 
     /// Whether some are kept out.
-    pub(crate) fn are_few(&self) -> bool {
+    pub fn are_few(&self) -> bool {
         !self.listed.is_empty()
     }
 
     /// Whether a request with these headers is let in.
     pub(crate) fn let_in(&self, request: &HeaderMap) -> bool {
         let named = request.get(header::HOST).map_or(&b""[..], |host| host.as_bytes());
+        self.allows(named)
+    }
+
+    /// The same for the value of the header `Host`.
+    pub fn allows(&self, named: &[u8]) -> bool {
         !self.are_few() || self.listed.iter().any(|host| host.as_bytes() == host_of(named))
     }
 }
@@ -44,7 +54,7 @@ fn host_of(named: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use super::Hosts;
+    use super::HostWhitelist;
     use http::{HeaderMap, HeaderValue, header};
 
     #[test]
@@ -65,9 +75,13 @@ mod tests {
             let list: Vec<String> = list.split(',').map(str::to_owned).collect();
             let mut headers = HeaderMap::new();
             headers.insert(header::HOST, HeaderValue::from_str(named).expect("a header"));
-            assert_eq!(Hosts::new(&list).let_in(&headers), let_in, "{list:?} {named}");
+            assert_eq!(
+                HostWhitelist::new(&list).let_in(&headers),
+                let_in,
+                "{list:?} {named}"
+            );
         }
-        let hosts = Hosts::new(&["a".to_owned()]);
+        let hosts = HostWhitelist::new(&["a".to_owned()]);
         assert!(!hosts.let_in(&HeaderMap::new()));
     }
 }

@@ -1,5 +1,6 @@
 //! How slow a connection may be. One lazy timer for each connection looks at what it did last; requests only leave a note.
 
+use crate::budget::{Account, Charge};
 use crate::clock::Clock;
 use crate::http::socket::Socket;
 use crate::waiting::{Backlog, PendingAnswer};
@@ -40,6 +41,7 @@ const PAID: u8 = 2;
 /// What a connection is doing. All is noted and read by the connection's own task; atomics only make it shareable.
 #[derive(Debug)]
 pub(crate) struct Pace {
+    pub(crate) account: Arc<Account>,
     clock: Clock,
     phase: AtomicU8,
     since: AtomicU64,
@@ -58,8 +60,9 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub(crate) fn new(clock: Clock) -> Pace {
+    pub(crate) fn new(clock: Clock, account: Arc<Account>) -> Pace {
         Pace {
+            account,
             clock,
             phase: AtomicU8::new(HEAD),
             since: AtomicU64::new(clock.now()),
@@ -229,7 +232,14 @@ pub(crate) struct Paced<S> {
     lines: RequestLines,
     /// What was mended and not read yet.
     mended: Vec<u8>,
+    /// hyper's buffer, which grows with the longest request.
+    pub(crate) buffer: Charge,
+    /// Bytes of the present request so far.
+    request_bytes: usize,
 }
+
+/// The most that hyper reads ahead.
+pub(crate) const MAX_BUFFER_BYTES: usize = 64 << 10;
 
 /// Room for the next piece of a request's head.
 const PIECE: usize = 4 << 10;
@@ -237,6 +247,8 @@ const PIECE: usize = 4 << 10;
 impl<S> Paced<S> {
     pub(crate) fn new(socket: S, pace: Arc<Pace>) -> Paced<S> {
         Paced {
+            buffer: pace.account.charge(0),
+            request_bytes: 0,
             socket,
             pace,
             ahead: BytesMut::new(),
@@ -244,6 +256,14 @@ impl<S> Paced<S> {
             lines: RequestLines::default(),
             mended: Vec::new(),
         }
+    }
+
+    fn charge_buffer(&mut self, received: usize) {
+        if self.pace.phase.load(Ordering::Relaxed) == IDLE {
+            self.request_bytes = 0;
+        }
+        self.request_bytes = (self.request_bytes + received).min(MAX_BUFFER_BYTES);
+        self.buffer.set(self.buffer.bytes().max(self.request_bytes));
     }
 
     fn give(&mut self, buffer: &mut ReadBuf<'_>) {
@@ -288,6 +308,7 @@ impl<S: Socket> AsyncRead for Paced<S> {
             polled
         };
         if buffer.filled().len() > before {
+            self.charge_buffer(buffer.filled().len() - before);
             self.pace.received();
         } else if matches!(polled, Poll::Ready(Ok(())))
             && buffer.remaining() > 0
@@ -354,11 +375,13 @@ impl<S: Socket> AsyncWrite for Paced<S> {
 #[cfg(test)]
 mod tests {
     use super::{Pace, STALL_BYTES};
+    use crate::budget::{Budget, Shares};
     use crate::clock::Clock;
 
     #[test]
     fn a_trickle_is_no_progress() {
-        let pace = Pace::new(Clock::new());
+        let budget = std::sync::Arc::new(Budget::new(Shares::new(1 << 30, 0)));
+        let pace = Pace::new(Clock::new(), budget.open_account());
         pace.sent(Some(10));
         assert!(!pace.is_stalled());
         pace.sent(None);

@@ -3,14 +3,16 @@
 //! It contains every write that was answered before the request. With `?stale=true` it needs no quorum, and may lack
 //! the last of them.
 
-use crate::backup::{BackupBody, BackupHead};
+use crate::backup::{BackupBody, BackupHead, secrets};
+use crate::budget::{Account, StatePin};
 use crate::metrics::Metrics;
 use crate::v2::App;
 use crate::v2::error::{Refused, allow};
 use crate::v2::keys::X_ETCD_CLUSTER_ID;
 use axum::body::Body;
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse as _, Response};
+use berth_store::Store;
 use bytes::Bytes;
 use http::{HeaderValue, Method, header};
 use http_body::Frame;
@@ -26,6 +28,7 @@ struct LimitedBody {
     /// None behind the end.
     next: Option<NextPiece>,
     _permit: OwnedSemaphorePermit,
+    _state: StatePin,
 }
 
 type NextPiece = JoinHandle<Option<(Vec<u8>, BackupBody)>>;
@@ -57,6 +60,7 @@ impl http_body::Body for LimitedBody {
 
 pub(crate) async fn backup(
     State(app): State<Arc<App>>,
+    Extension(account): Extension<Arc<Account>>,
     method: Method,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Refused> {
@@ -79,9 +83,17 @@ pub(crate) async fn backup(
         ));
     }
     let ended = |_| Refused::Unavailable("the member is busy or ends");
-    let snapshot = app.handle.snapshot().await.map_err(ended)?;
+    let mut snapshot = app.handle.snapshot().await.map_err(ended)?;
+    let state = account.pin(snapshot.store.view().bytes());
+    let id = format!("{:016x}", crate::random::random().unwrap_or_default());
+    let encrypted = protect(&app, &mut snapshot.store, &id)
+        .await
+        .ok_or(Refused::Unavailable(
+            "this member cannot read cluster/ca-key.pem, which encrypts backups: ask another one",
+        ))?;
     let head = BackupHead {
-        id: format!("{:016x}", crate::random::random().unwrap_or_default()),
+        id,
+        encrypted,
         cluster: format!("{:x}", app.handle.identity.cluster),
         member: app.member_id.clone(),
         name: app.name.clone(),
@@ -103,8 +115,18 @@ pub(crate) async fn backup(
     let body = Body::new(LimitedBody {
         next: Some(next_piece(BackupBody::new(head, &snapshot.store))),
         _permit: permit,
+        _state: state,
     });
     let kind = HeaderValue::from_static("application/octet-stream");
     let named = (X_ETCD_CLUSTER_ID, app.cluster_id.clone());
     Ok(([(header::CONTENT_TYPE, kind), named], body).into_response())
+}
+
+/// [`secrets::protect`], beside the thread that serves clients.
+async fn protect(app: &App, store: &mut Store, id: &str) -> Option<bool> {
+    let (mut copy, keys, id) = (store.clone(), app.authority_keys.clone(), id.to_owned());
+    let protecting = spawn_blocking(move || (secrets::protect(&mut copy, keys.as_deref(), &id), copy));
+    let (encrypted, copy) = protecting.await.ok()?;
+    *store = copy;
+    encrypted
 }

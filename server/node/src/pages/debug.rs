@@ -11,11 +11,9 @@ use std::sync::Arc;
 pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<Response, Refused> {
     allow(&method, "GET")?;
     let status = app.handle.published().status;
-    let words: Vec<String> = std::env::args_os()
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect();
+    let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     let variables = serde_json::json!({
-        "cmdline": words,
+        "cmdline": without_secrets(arguments),
         "file_descriptor_limit": process::most_descriptors(),
         "raft.status": {
             "id": app.member_id,
@@ -28,4 +26,45 @@ pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<
     });
     let json = HeaderValue::from_static("application/json; charset=utf-8");
     Ok(([(header::CONTENT_TYPE, json)], format!("{variables:#}\n")).into_response())
+}
+
+/// The page needs no credentials. So it leaves out the values of flags for users, URLs of discovery, and URLs with a password.
+fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    const HIDDEN: &str = "REDACTED";
+    let mut follows_secret_flag = false;
+    let shown = arguments.map(|argument| {
+        let (flag, value) = argument
+            .split_once('=')
+            .map_or((argument.as_str(), None), |(flag, value)| (flag, Some(value)));
+        let is_flag = flag.starts_with('-');
+        let is_secret = is_flag
+            && ["username", "-user", "password", "-discovery", "-u"]
+                .iter()
+                .any(|end| flag.ends_with(end));
+        // As in -uroot:password.
+        let has_joined_value = is_flag && flag.contains(':');
+        let is_value = std::mem::replace(&mut follows_secret_flag, is_secret && value.is_none());
+        if is_value || has_joined_value || !is_flag && argument.contains('@') {
+            HIDDEN.to_owned()
+        } else if value.is_some_and(|value| is_secret || value.contains('@')) {
+            format!("{flag}={HIDDEN}")
+        } else {
+            argument
+        }
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_spelling_of_a_flag_shows_a_password() {
+        let line = "berth -u a:pw -ua:pw dev --store-username a:pw --store-username=a:pw=pw --discovery http://d/pw \
+                    --registry-mirror https://a:pw@m --registry-mirror=https://a:pw@m --name one --listen-client=[::]:1";
+        let shown = super::without_secrets(line.split(' ').map(str::to_owned)).join(" ");
+        assert!(
+            !shown.contains("pw") && shown.ends_with("--name one --listen-client=[::]:1"),
+            "{shown}"
+        );
+    }
 }

@@ -1,6 +1,7 @@
 //! `/health`: there is a leader, a quorum read succeeds in time, the disk takes what is written, no other cluster misses
-//! this member, and v3 is within its quota.
+//! this member, and the keys are within their quota and their memory.
 
+use crate::budget::SHORT_REQUEST_BYTES;
 use crate::metrics::{Metrics, REASONS};
 use crate::v2::App;
 use crate::v2::error::{Refused, allow};
@@ -53,9 +54,15 @@ async fn trouble(app: &App) -> Option<usize> {
     if app.handle.cluster.is_claimed() {
         return Some(5);
     }
-    if app.handle.shared.v3.is_full(app.handle.published().view.v3()) {
+    if is_full(app) {
         return Some(6);
     }
     let read = tokio::time::timeout(PATIENCE, app.handle.quorum_read()).await;
     (!matches!(read, Ok(Ok(Ok(()))))).then_some(1)
+}
+
+/// Whether even short writes may be refused.
+fn is_full(app: &App) -> bool {
+    let (shared, view) = (&app.handle.shared, &app.handle.published().view);
+    shared.v3.is_full(view.v3()) || view.bytes() + SHORT_REQUEST_BYTES as u64 > shared.budget.shares.keys
 }

@@ -394,6 +394,26 @@ fn own_traffic(app: &App, page: &mut Page) {
         page.counter(&format!("berth_{name}"), help, value);
     }
     for (name, help, value) in [
+        (
+            "memory_budget_bytes",
+            "Memory that the store plans with.",
+            app.handle.shared.limits.memory,
+        ),
+        (
+            "memory_clients_bytes",
+            "Memory held for connections, requests and responses.",
+            app.handle.shared.budget.used() as u64,
+        ),
+        (
+            "memory_keys_bytes",
+            "Memory of the keys of both APIs.",
+            app.handle.published().view.bytes(),
+        ),
+        (
+            "memory_keys_limit_bytes",
+            "Share of the budget for the keys.",
+            app.handle.shared.budget.shares.keys,
+        ),
         ("store_watchers", "Open watches.", get(&own.watchers)),
         ("http_connections", "Open connections.", get(&own.connections)),
         (

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The versions of the protocol that this program speaks. Two members agree on the highest that both speak. It tells also which
 /// commands a member knows: those up to this [`berth_store::Kind::level`].
-pub(crate) const VERSIONS: (u16, u16) = (1, 3);
+pub(crate) const VERSIONS: (u16, u16) = (1, 4);
 
 /// Names the protocol in a hello, so that a stranger's bytes are not taken for one.
 const PROTOCOL: &str = "berth-peer";

@@ -1,12 +1,14 @@
 //! The port for other members: calls are judged, and what comes on those that are taken goes to the event loop.
 
-use crate::address_limit::{AddressLimit, AddressPermit};
+use crate::host_access::HostAccess;
 use crate::listen::BoundListener;
 use crate::peers::frame::{self, Accept, FrameError, Hello, Kind, MemberAttributes, Reason, Refuse, Stream};
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, LogRoom, call, http, inquiry, locked, snapshot};
 use crate::tls::{Refused, Tls};
 use berth_replica::{CodecError, Input, Message, MessageType, decode_message};
+use berth_tls::{Probation, Unidentified};
+use futures_util::future::OptionFuture;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -18,8 +20,7 @@ use tokio::time::timeout;
 
 /// Connections at a time: three for each member of the largest cluster. One more is closed.
 const MAX_CONNECTIONS: usize = 128;
-/// Those of one address that have not said yet who they are; one more is closed. A host of members, be they all of a cluster,
-/// has few at a time, and nobody by himself takes the places of the others.
+/// Beside those, as many may be unidentified, and this many of one address. A host of members has few at a time.
 const MAX_UNKNOWN: usize = 48;
 /// Who connects says who he is in this time.
 const HELLO_TIME: Duration = Duration::from_secs(5);
@@ -62,8 +63,8 @@ struct Port {
     cluster: Arc<Cluster>,
     tls: Option<Arc<Tls>>,
     connections: Arc<Semaphore>,
-    /// Connections that have not said yet who they are, by address.
-    unknown: Arc<AddressLimit>,
+    /// In a cluster of hosts.
+    access: Option<HostAccess>,
     /// One snapshot at a time: there is one leader.
     snapshots: Semaphore,
     /// What each member may have waiting, on each of its streams.
@@ -77,6 +78,7 @@ pub(crate) fn serve(
     listeners: Vec<BoundListener>,
     tls: Option<Arc<Tls>>,
     cluster: Arc<Cluster>,
+    access: Option<HostAccess>,
 ) -> PeerServing {
     let (stop, stopped) = watch::channel(false);
     let (life, alive) = mpsc::channel(1);
@@ -84,7 +86,7 @@ pub(crate) fn serve(
         cluster,
         tls,
         connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-        unknown: Arc::new(AddressLimit::new(MAX_UNKNOWN)),
+        access,
         snapshots: Semaphore::new(1),
         shares: Mutex::default(),
         refusals: Mutex::default(),
@@ -103,6 +105,7 @@ async fn accept(
     port: Arc<Port>,
     mut stopped: watch::Receiver<bool>,
 ) {
+    let mut unidentified = Unidentified::new(MAX_UNKNOWN, MAX_CONNECTIONS);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -116,24 +119,23 @@ async fn accept(
                 continue;
             }
         };
-        let Ok(permit) = Arc::clone(&port.connections).try_acquire_owned() else {
-            continue;
-        };
-        let Some(unknown) = port.unknown.try_acquire(address.ip()) else {
-            continue;
-        };
+        let probation = unidentified.admit(address.ip());
+        let revoked = OptionFuture::from(port.access.as_ref().map(HostAccess::revoked));
         let (port, mut stopped, life) = (Arc::clone(&port), stopped.clone(), life.clone());
         tokio::spawn(async move {
-            let _kept = (permit, life);
+            let _kept = life;
             tokio::select! {
-                served = connection(socket, &port, unknown) => {
+                served = connection(socket, &port, probation) => {
                     if let Err(error) = served {
                         tracing::debug!(error = &error as &dyn std::error::Error, "a member's connection ended");
                     }
                 }
                 _ = stopped.wait_for(|stop| *stop) => {}
+                Some(()) = revoked => {}
             }
         });
+        // A connection gets its first turn before the next ones can displace it.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -176,30 +178,68 @@ pub(crate) async fn answer(socket: &mut (impl AsyncWrite + Unpin), bytes: &[u8])
     }
 }
 
-async fn connection(socket: TcpStream, port: &Port, unknown: AddressPermit) -> Result<(), CallError> {
+/// Reads the first frame. None if that was a question, which has been answered.
+async fn read_hello(socket: TcpStream, port: &Port) -> Result<Option<(PeerStream, Hello)>, CallError> {
     let mut socket = PeerStream::accept(socket, port.tls.as_ref()).await?;
     let mut payload = Vec::new();
     let first = timeout(HELLO_TIME, frame::read_first(&mut socket, &mut payload)).await;
     let first = first.map_or(Err(CallError::Slow), |read| read.map_err(CallError::from));
+    if let Some((access, host)) = port.access.as_ref().zip(socket.common_name())
+        && access.is_removed(&host)
+    {
+        let (mut frame, reason) = (Vec::new(), Reason::Removed);
+        frame::put_document(&mut frame, Kind::Refuse, &Refuse { reason });
+        answer(&mut socket, &frame).await?;
+        return Err(CallError::Refused(reason));
+    }
     match first {
-        Ok(Kind::Hello) => {}
-        Ok(Kind::Question) => return inquiry::answer(&mut socket, &port.cluster, &payload).await,
-        Ok(other) => return Err(FrameError::Unexpected(other).into()),
-        Err(CallError::Frame(FrameError::Http)) => {
-            return http::serve(&mut socket, &port.cluster, payload).await;
+        Ok(Kind::Hello) => {
+            return Ok(Some((
+                socket,
+                serde_json::from_slice(&payload).map_err(FrameError::Document)?,
+            )));
         }
+        Ok(Kind::Question) => inquiry::answer(&mut socket, &port.cluster, &payload).await?,
+        Ok(other) => return Err(FrameError::Unexpected(other).into()),
+        Err(CallError::Frame(FrameError::Http)) => http::serve(&mut socket, &port.cluster, payload).await?,
         Err(error) => return Err(error),
     }
-    let hello: Hello = serde_json::from_slice(&payload).map_err(FrameError::Document)?;
+    Ok(None)
+}
+
+async fn connection(socket: TcpStream, port: &Port, probation: Probation) -> Result<(), CallError> {
+    let Some((socket, hello)) = probation
+        .run(read_hello(socket, port))
+        .await
+        .ok_or(CallError::Slow)??
+    else {
+        return Ok(());
+    };
+    let _permit = port
+        .connections
+        .try_acquire()
+        .map_err(|_| CallError::Refused(Reason::Busy))?;
+    let host = socket.common_name();
+    let removed = port
+        .access
+        .as_ref()
+        .zip(host.as_deref())
+        .map(|(access, host)| access.removed(host));
+    tokio::select! {
+        served = serve_member(socket, port, hello) => served,
+        Some(()) = OptionFuture::from(removed) => Err(CallError::Refused(Reason::Removed)),
+    }
+}
+
+async fn serve_member(mut socket: PeerStream, port: &Port, hello: Hello) -> Result<(), CallError> {
     let (from, stream) = (hello.from, hello.stream);
     let cluster = Arc::clone(&port.cluster);
     // The first meeting is written to the disk; a task that is gone is a process that ends.
     let judged = tokio::task::spawn_blocking(move || cluster.judge(hello)).await;
-    payload.clear();
+    let mut payload = Vec::new();
     match judged.unwrap_or(Err(Reason::Busy)) {
         Ok(version) => {
             locked(&port.refusals).remove(&from);
-            drop(unknown);
             let accept = Accept {
                 version,
                 birth: port.cluster.birth,

@@ -78,11 +78,11 @@ fn calls_are_judged_and_a_member_without_its_data_is_not_let_in_again() {
     assert_eq!(judge(|hello| hello.cluster = 8), Err(Reason::Cluster));
     assert_eq!(judge(|hello| hello.to = 3), Err(Reason::Address));
     assert_eq!(judge(|hello| hello.from = 1), Err(Reason::Address));
-    assert_eq!(judge(|hello| hello.versions = (4, 9)), Err(Reason::Version));
+    assert_eq!(judge(|hello| hello.versions = (90, 99)), Err(Reason::Version));
     assert_eq!(judge(|hello| hello.protocol.clear()), Err(Reason::Version));
-    assert_eq!(judge(|_| ()), Ok(3));
+    assert_eq!(judge(|_| ()), Ok(4));
     assert_eq!(judge(|hello| hello.birth = 6), Err(Reason::OtherData));
-    assert_eq!(judge(|_| ()), Ok(3));
+    assert_eq!(judge(|_| ()), Ok(4));
     drop(cluster);
     // That is known after a restart too, and the founders are.
     let opened = Disk::open(dir.path(), &NewMember::default()).expect("a data directory");
@@ -97,7 +97,7 @@ fn a_living_cluster_that_misses_this_member_is_told_from_a_dead_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
     let judge = |change: fn(&mut Hello)| cluster.judge(hello(change));
-    assert_eq!(judge(|hello| hello.led = true), Ok(3));
+    assert_eq!(judge(|hello| hello.led = true), Ok(4));
     assert_eq!(judge(|hello| hello.cluster = 8), Err(Reason::Cluster));
     assert!(!cluster.is_claimed());
     assert_eq!(

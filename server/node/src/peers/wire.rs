@@ -36,6 +36,7 @@ impl PeerStream {
     /// Connects to a URL, in limited time.
     pub(crate) async fn connect(url: &str, tls: Option<&Arc<Tls>>) -> Result<PeerStream, LinkError> {
         let (secure, place) = place(url).ok_or(LinkError::NoUrl)?;
+        let secure = secure || tls.is_some_and(|tls| tls.is_mandatory());
         let socket = timeout(CONNECT_TIME, TcpStream::connect(place)).await;
         let socket = socket
             .map_err(|_| LinkError::Silent)?
@@ -63,6 +64,14 @@ impl PeerStream {
             None => PeerStream::Plain(socket),
             Some(tls) => PeerStream::Secure(Box::new(tls.accept_member(socket).await?)),
         })
+    }
+
+    /// The common name of the other side's certificate.
+    pub(crate) fn common_name(&self) -> Option<Arc<str>> {
+        let PeerStream::Secure(stream) = self else {
+            return None;
+        };
+        berth_tls::common_name(stream.get_ref().1.peer_certificates()?.first()?)
     }
 
     /// The same socket once more, for who writes whole frames to it and never waits; none with TLS, whose state is here.

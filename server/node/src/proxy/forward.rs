@@ -1,28 +1,20 @@
 //! A request on its way through a gateway, and its answer on the way back.
 
+use crate::budget::{Account, Budget, Shares, memory_limit};
 use crate::peers::wire;
 use crate::proxy::ProxyConfig;
 use crate::proxy::health::UntilAbandoned;
 use crate::proxy::members::Members;
+use crate::v2::body::{self, FormError, MAX_FORM_BYTES};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::body::{Body as _, Incoming};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
-
-/// The largest body that is forwarded; members take none that is larger.
-const MAX_BODY_BYTES: usize = 3 << 19;
-/// A body has to come in this time.
-const BODY_TIME: Duration = Duration::from_secs(30);
-/// Bodies that are held at the same time, in KiB; beyond, requests are refused with 503.
-const MAX_HELD_KIB: usize = 64 << 10;
 
 /// Where a gateway tells of itself.
 const OWN_PATH: &str = "/v2/config/local/proxy";
@@ -45,12 +37,25 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The body of an answer.
 type Body = BoxBody<Bytes, std::io::Error>;
 
+fn unread(error: &FormError) -> Response<Body> {
+    match error {
+        FormError::TooLarge => message(StatusCode::PAYLOAD_TOO_LARGE, "proxy: request body too large"),
+        FormError::Cut => message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
+        FormError::Stalled => message(
+            StatusCode::REQUEST_TIMEOUT,
+            "proxy: the body did not come in time",
+        ),
+        FormError::Overloaded => message(StatusCode::SERVICE_UNAVAILABLE, "proxy: too many requests"),
+    }
+}
+
 /// What all connections share.
 #[derive(Debug)]
 pub(super) struct Gateway {
     members: Arc<Members>,
     read_only: bool,
-    held: Semaphore,
+    /// For the bodies of requests, which are held until a member has responded.
+    budget: Arc<Budget>,
 }
 
 impl Gateway {
@@ -58,7 +63,7 @@ impl Gateway {
         Gateway {
             members,
             read_only: config.read_only,
-            held: Semaphore::new(MAX_HELD_KIB),
+            budget: Arc::new(Budget::new(Shares::new(memory_limit(), 0))),
         }
     }
 
@@ -80,32 +85,24 @@ impl Gateway {
         if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
             return whole(StatusCode::BAD_REQUEST, "");
         }
+        let account = self.budget.open_account();
+        tokio::select! {
+            response = self.read_and_forward(request, client, &account) => response,
+            () = std::future::poll_fn(|context| account.poll_closed(context)) => closing(unanswered(1)),
+        }
+    }
+
+    async fn read_and_forward(
+        &self,
+        request: Request<Incoming>,
+        client: SocketAddr,
+        account: &Arc<Account>,
+    ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        let expected = body
-            .size_hint()
-            .upper()
-            .and_then(|upper| usize::try_from(upper).ok());
-        let expected = expected.unwrap_or(MAX_BODY_BYTES).min(MAX_BODY_BYTES);
-        let kib = u32::try_from(expected.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-        let Ok(_held) = self.held.try_acquire_many(kib) else {
-            return message(StatusCode::SERVICE_UNAVAILABLE, "proxy: too many requests");
-        };
-        let read = timeout(BODY_TIME, Limited::new(body, MAX_BODY_BYTES).collect()).await;
-        let body = match read {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => {
-                return closing(message(
-                    StatusCode::PAYLOAD_TOO_LARGE,
-                    "proxy: request body too large",
-                ));
-            }
-            Ok(Err(_)) => return closing(message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF")),
-            Err(_) => {
-                return closing(message(
-                    StatusCode::REQUEST_TIMEOUT,
-                    "proxy: the body did not come in time",
-                ));
-            }
+        let expects_continue = head.headers.contains_key(header::EXPECT);
+        let (body, _upload) = match body::read(body, expects_continue, MAX_FORM_BYTES, account).await {
+            Ok(read) => read,
+            Err(error) => return closing(unread(&error)),
         };
         pass_on(&mut head.headers);
         forwarded_for(&mut head.headers, client);

@@ -116,6 +116,11 @@ impl Tls {
         })
     }
 
+    /// Whether all members have certificates of one authority, as hosts do. Then none is ever called without TLS.
+    pub(crate) fn is_mandatory(&self) -> bool {
+        self.settings.name_of_members.is_some()
+    }
+
     /// The files as they are now, or were a moment ago.
     async fn configs(self: &Arc<Self>) -> Arc<Configs> {
         if self.configs.is_due() {

@@ -10,6 +10,7 @@ mod passwords;
 #[cfg(test)]
 mod tests;
 
+use crate::budget::{Account, Class};
 use crate::requests::{Published, Shared};
 use crate::v2::error::Failure;
 use crate::v2::keys_parse::{KeysRequest, bad};
@@ -31,6 +32,7 @@ pub(crate) struct CertificateName(pub(crate) Arc<str>);
 pub(crate) struct RequestCredentials<'a> {
     headers: &'a HeaderMap,
     certified: Option<&'a str>,
+    account: Option<&'a Arc<Account>>,
 }
 
 impl<'a> RequestCredentials<'a> {
@@ -38,7 +40,12 @@ impl<'a> RequestCredentials<'a> {
         RequestCredentials {
             headers,
             certified: extensions.get::<CertificateName>().map(|name| &*name.0),
+            account: extensions.get(),
         }
+    }
+
+    fn promote(&self, class: Class) {
+        self.account.inspect(|account| account.promote(class));
     }
 }
 
@@ -118,7 +125,19 @@ pub(crate) async fn permit(
 /// Whether a host of the cluster asks.
 fn is_host(app: &App, credentials: RequestCredentials<'_>) -> bool {
     let key = app.hosts_key.as_ref();
-    key.is_some_and(|key| key.is_shown(credentials.headers))
+    let is_host = key.is_some_and(|key| key.is_shown(credentials.headers));
+    if is_host {
+        credentials.promote(Class::Host);
+    }
+    is_host
+}
+
+/// Checks the credentials before a long body is read, so that it gets its sender's share of the memory.
+pub(crate) async fn classify(app: &App, credentials: RequestCredentials<'_>) {
+    if !is_host(app, credentials) {
+        // Wrong ones are refused after the body.
+        drop(who(app, credentials).await);
+    }
 }
 
 fn check_cluster(app: &App, path: &[u8], wanted: &KeysRequest) -> Result<(), Failure> {
@@ -199,13 +218,15 @@ pub(crate) async fn require_root(app: &App, credentials: RequestCredentials<'_>)
 
 /// The user whose name and password the headers show; none while credentials do not count.
 pub(crate) async fn by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, Failure> {
-    let certified = None;
-    Ok(
-        match who(app, RequestCredentials { headers, certified }).await?.1 {
-            Principal::Guest => None,
-            Principal::User(user) => Some(user),
-        },
-    )
+    let credentials = RequestCredentials {
+        headers,
+        certified: None,
+        account: None,
+    };
+    Ok(match who(app, credentials).await?.1 {
+        Principal::Guest => None,
+        Principal::User(user) => Some(user),
+    })
 }
 
 /// Whether only root may send a request to this path, beside those to users and roles: what changes the members, and what
@@ -274,7 +295,10 @@ async fn who(app: &App, credentials: RequestCredentials<'_>) -> Result<(Arc<Publ
             let published = app.handle.published();
             let user = named(published.view.auth(), &name).filter(|user| hash.as_ref() == Some(&user.hash));
             match user.map(Arc::clone) {
-                Some(user) if proved => Ok((published, Principal::User(user))),
+                Some(user) if proved => {
+                    credentials.promote(Class::User);
+                    Ok((published, Principal::User(user)))
+                }
                 Some(_) | None => {
                     tracing::debug!(user = ?String::from_utf8_lossy(&name), "wrong user or password");
                     Err(insufficient())

@@ -1,10 +1,12 @@
 //! The bodies of answers, and how the bodies of requests are read.
 
+use crate::budget::{Account, SHORT_REQUEST_BYTES, Upload};
 use crate::v2::watch::WatchBody;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// The largest form; etcd's default limit of a request. A larger one is 413.
@@ -78,33 +80,27 @@ pub(crate) enum FormError {
     TooLarge,
     /// It ended too early.
     Cut,
+    /// It came too slowly.
+    Stalled,
+    /// There was no memory for it in time.
+    Overloaded,
 }
 
-/// What to account for before a form is read.
-pub(crate) fn expected_bytes(incoming: &Incoming) -> usize {
-    expected_within(incoming, MAX_FORM_BYTES)
-}
-
-/// The same for a body with another limit.
-pub(crate) fn expected_within(incoming: &Incoming, most: usize) -> usize {
-    let announced = incoming
+/// Whether a body may have to wait for memory, so that it matters who sends it.
+pub(crate) fn may_be_long(incoming: &Incoming) -> bool {
+    incoming
         .size_hint()
         .upper()
-        .and_then(|upper| usize::try_from(upper).ok());
-    announced.unwrap_or(most).min(most)
+        .is_none_or(|bytes| bytes > SHORT_REQUEST_BYTES as u64)
 }
 
-/// Reads a form. A body that comes in one piece is not copied.
-pub(crate) async fn read(incoming: Incoming, expects_continue: bool) -> Result<Bytes, FormError> {
-    read_within(incoming, expects_continue, MAX_FORM_BYTES).await
-}
-
-/// The same for a body with another limit.
-pub(crate) async fn read_within(
+/// Reads a body of at most `most` bytes, and returns it with its charge. One that comes in one piece is not copied.
+pub(crate) async fn read(
     mut incoming: Incoming,
     expects_continue: bool,
     most: usize,
-) -> Result<Bytes, FormError> {
+    account: &Arc<Account>,
+) -> Result<(Bytes, Upload), FormError> {
     let announced = incoming.size_hint().upper();
     if announced.is_some_and(|bytes| bytes > most as u64) {
         // A sender that waits for leave to send needs no body taken off its hands.
@@ -115,12 +111,21 @@ pub(crate) async fn read_within(
     }
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
-    while let Some(data) = next(&mut incoming).await? {
+    let expected = announced
+        .and_then(|bytes| usize::try_from(bytes).ok())
+        .unwrap_or(most);
+    let mut upload = Upload::new(account, expected);
+    while let Some(data) = upload
+        .receive(next(&mut incoming))
+        .await
+        .map_err(|_| FormError::Stalled)??
+    {
         let length = first.len().max(all.len()) + data.len();
         if length > most {
             throw_away(incoming);
             return Err(FormError::TooLarge);
         }
+        upload.arrived(length).await.map_err(|_| FormError::Overloaded)?;
         if first.is_empty() {
             first = data;
         } else {
@@ -130,7 +135,7 @@ pub(crate) async fn read_within(
             all.extend_from_slice(&data);
         }
     }
-    Ok(if all.is_empty() { first } else { all.freeze() })
+    Ok((if all.is_empty() { first } else { all.freeze() }, upload))
 }
 
 /// Reads the rest of a body while its sender gets the answer.

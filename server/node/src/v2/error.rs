@@ -31,6 +31,8 @@ pub(crate) enum Failure {
     Refused(Refusal),
     /// The form could not be read: no effect.
     Form(FormError),
+    /// A listing is above the limit of one response.
+    ResponseTooLarge,
     /// There are as many watches as there may be.
     TooManyWatches,
 }
@@ -73,7 +75,20 @@ impl Failure {
                 )),
             ),
             Failure::Refused(Refusal::OldData) => (unavailable, internal(OLD_DATA)),
-            Failure::Refused(Refusal::Overloaded) => (unavailable, internal("etcdserver: too many requests")),
+            Failure::Refused(Refusal::MemoryFull) => (
+                unavailable,
+                internal("the keys have used up their memory: delete some, or raise --memory-budget"),
+            ),
+            Failure::ResponseTooLarge => (
+                unavailable,
+                internal("the response would not fit into the memory: read smaller directories"),
+            ),
+            Failure::Form(FormError::Stalled) => {
+                (StatusCode::REQUEST_TIMEOUT, form("the body came too slowly"))
+            }
+            Failure::Refused(Refusal::Overloaded) | Failure::Form(FormError::Overloaded) => {
+                (unavailable, internal("etcdserver: too many requests"))
+            }
             Failure::Refused(Refusal::Stopped) => (
                 StatusCode::INTERNAL_SERVER_ERROR,
                 internal("etcdserver: server stopped"),
@@ -244,8 +259,8 @@ pub(crate) enum Refused {
     PeerUrlExists,
     /// Another member has the id.
     MemberExists,
-    /// The member cannot lead, for this reason.
-    CannotLead(String),
+    /// The change is not possible, for this reason.
+    Conflict(String),
     /// It cannot be done, or nobody knows whether it was.
     Internal,
     /// The member is not healthy.
@@ -324,7 +339,7 @@ impl IntoResponse for Refused {
                 let message = format!("Member permanently removed: {id}");
                 return message_document(StatusCode::GONE, &message);
             }
-            Refused::CannotLead(why) => return message_document(StatusCode::CONFLICT, &why),
+            Refused::Conflict(why) => return message_document(StatusCode::CONFLICT, &why),
             Refused::PeerUrlExists => (StatusCode::CONFLICT, "membership: peerURL exists"),
             Refused::MemberExists => (StatusCode::CONFLICT, "membership: ID exists"),
             Refused::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error"),

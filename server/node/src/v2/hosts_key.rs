@@ -1,11 +1,13 @@
 //! The keys below `/_berth/cluster`, which hosts that run containers together share. No program that reaches the keys API by chance may
 //! change who belongs to them, so that these keys are for requests with the hosts' own key only.
 
+use crate::config::HostsKeys;
 use crate::v2::error::Failure;
 use crate::v2::keys_parse::bad;
 use berth_store::{Access, code};
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
 
 /// The header that shows it.
 pub(crate) const HEADER: &str = "berth-hosts-key";
@@ -13,19 +15,25 @@ pub(crate) const HEADER: &str = "berth-hosts-key";
 /// The directory.
 const CLUSTER: &[u8] = b"/_berth/cluster";
 
-/// The digest of the key: comparing digests tells nothing about it.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct HostsKey([u8; 32]);
+#[derive(Debug)]
+pub(crate) struct HostsKey(pub(crate) watch::Receiver<HostsKeys>);
 
 impl HostsKey {
-    pub(crate) fn new(key: &str) -> HostsKey {
-        HostsKey(Sha256::digest(key).into())
+    /// One that no request can show, for a store that has left its cluster and may still have those records in its history.
+    pub(crate) fn none() -> HostsKey {
+        HostsKey(watch::channel(HostsKeys::default()).1)
     }
 
-    /// Whether a request comes from a host.
+    /// Whether a request comes from a host. The time that it takes to compare digests tells nothing about the key.
     pub(crate) fn is_shown(&self, headers: &HeaderMap) -> bool {
-        let shown = headers.get(HEADER);
-        shown.is_some_and(|shown| self.0 == <[u8; 32]>::from(Sha256::digest(shown.as_bytes())))
+        let shown = headers.get(HEADER).map(Sha256::digest);
+        shown.is_some_and(|shown| {
+            self.0
+                .borrow()
+                .accepted
+                .iter()
+                .any(|key| Sha256::digest(key) == shown)
+        })
     }
 }
 
@@ -70,7 +78,11 @@ mod tests {
             let refused = check(path.as_bytes(), access, recursive).is_err();
             assert_eq!(refused, is_refused, "{path} {access:?} {recursive}");
         }
-        let key = HostsKey::new("secret");
+        let keys = HostsKeys {
+            accepted: vec!["next".to_owned(), "secret".to_owned()],
+            revocations: 0,
+        };
+        let key = HostsKey(watch::channel(keys).1);
         let mut headers = HeaderMap::new();
         assert!(!key.is_shown(&headers));
         headers.insert(HEADER, http::HeaderValue::from_static("other"));

@@ -1,7 +1,7 @@
 //! `/v2/keys`: parse, ask, render.
 
-use crate::clock::Clock;
-use crate::handle::Refusal;
+use crate::budget::{Account, Class, Permit, Reservation, Upload};
+use crate::handle::{Handle, Refusal};
 use crate::http::form;
 use crate::http::pace::Pace;
 use crate::keys_render;
@@ -69,15 +69,8 @@ async fn attempt(
     let mut form = None;
     let content_type = head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     if has_form(&head.method, content_type)? {
-        pace.body();
-        reserved = Some(app.handle.reserve(body::expected_bytes(&incoming))?);
-        let expects_continue = head.headers.contains_key(header::EXPECT);
-        form = Some(
-            body::read(incoming, expects_continue)
-                .await
-                .map_err(Failure::Form)?,
-        );
-        pace.work();
+        let (body, upload) = read_body(app, pace, &head, incoming).await?;
+        (form, reserved) = (Some(body), Some(upload));
     } else if !incoming.is_end_stream() {
         pace.body();
         body::ignore(incoming, head.headers.contains_key(header::EXPECT)).await;
@@ -93,6 +86,22 @@ async fn attempt(
     success
 }
 
+/// Reads a form or a document.
+pub(crate) async fn read_body(
+    app: &App,
+    pace: &Pace,
+    head: &Parts,
+    incoming: Incoming,
+) -> Result<(Bytes, Upload), Failure> {
+    if body::may_be_long(&incoming) {
+        auth::classify(app, RequestCredentials::new(&head.headers, &head.extensions)).await;
+    }
+    let expects_continue = head.headers.contains_key(header::EXPECT);
+    body::read(incoming, expects_continue, body::MAX_FORM_BYTES, &pace.account)
+        .await
+        .map_err(Failure::Form)
+}
+
 /// Does what a request asks for.
 pub(crate) async fn carry_out(
     app: &App,
@@ -105,8 +114,8 @@ pub(crate) async fn carry_out(
             key,
             recursive,
             quorum,
-        } => get(app, &key, recursive, quorum).await,
-        KeysRequest::Write { kind, brief } => write(app, kind, brief).await,
+        } => get(app, &pace.account, &key, recursive, quorum).await,
+        KeysRequest::Write { kind, brief } => write(app, &pace.account, kind, brief).await,
         KeysRequest::Watch {
             key,
             recursive,
@@ -134,19 +143,17 @@ pub(crate) fn has_form(method: &Method, content_type: Option<&[u8]>) -> Result<b
     form::is_form(content_type).map_err(|cause| bad(code::INVALID_FORM, cause).into())
 }
 
-async fn get(app: &App, key: &Key, recursive: bool, quorum: bool) -> Result<Success, Failure> {
+async fn get(
+    app: &App,
+    account: &Arc<Account>,
+    key: &Key,
+    recursive: bool,
+    quorum: bool,
+) -> Result<Success, Failure> {
     if quorum {
         app.handle.quorum_read().await??;
     }
-    let published = app.handle.shared.published.load();
-    let short = published.view.get_short(key, recursive, SHORT_LISTING);
-    let read = match short.transpose() {
-        Some(read) => read.map(|node| got(&published, &node, app.handle.clock)),
-        None => {
-            drop(published);
-            long_listing(app, key.clone(), recursive).await?
-        }
-    };
+    let read = read(app, account, key, recursive).await?;
     let metrics = &app.handle.shared.metrics;
     Metrics::add(
         if read.is_ok() {
@@ -159,33 +166,102 @@ async fn get(app: &App, key: &Key, recursive: bool, quorum: bool) -> Result<Succ
     Ok(read?)
 }
 
-fn got(published: &Published, node: &NodeView, clock: Clock) -> Success {
-    let times = published.times;
-    let now = times.cluster_now(&published.view, clock.now());
-    Success {
-        status: StatusCode::OK,
-        index: published.view.index(),
-        raft: (published.status.applied, published.status.term),
-        body: full(keys_render::got(node, times, now)),
+/// Reads a node. While its response waits for memory it holds nothing, and afterwards it is read again.
+async fn read(
+    app: &App,
+    account: &Arc<Account>,
+    key: &Key,
+    recursive: bool,
+) -> Result<Result<Success, StoreError>, Failure> {
+    let mut room = Room {
+        account: Arc::clone(account),
+        reserved: None,
+    };
+    loop {
+        let short = {
+            let published = app.handle.shared.published.load();
+            let node = published
+                .view
+                .get_short(key, recursive, SHORT_LISTING)
+                .transpose();
+            node.map(|node| Ok(room.render(&app.handle, &published, &node?)))
+        };
+        let rendered = match short {
+            Some(rendered) => rendered,
+            None => Box::pin(long_listing(app, room, key.clone(), recursive)).await?,
+        };
+        let bytes = match rendered {
+            Err(error) => return Ok(Err(error)),
+            Ok(Rendered::Done(success)) => return Ok(Ok(success)),
+            Ok(Rendered::TooLarge) => return Err(Failure::ResponseTooLarge),
+            // It may grow meanwhile.
+            Ok(Rendered::Needs(bytes)) => bytes + bytes / 8,
+        };
+        room = Room {
+            account: Arc::clone(account),
+            reserved: Some((bytes, account.reserve_unread(bytes).await)),
+        };
+    }
+}
+
+/// The memory for the response to a get.
+struct Room {
+    account: Arc<Account>,
+    reserved: Option<(usize, Reservation)>,
+}
+
+enum Rendered {
+    Done(Success),
+    Needs(usize),
+    TooLarge,
+}
+
+impl Room {
+    fn render(&mut self, handle: &Handle, published: &Published, node: &NodeView) -> Rendered {
+        let bytes = keys_render::got_len(node);
+        if bytes > handle.shared.budget.shares.max_response && self.account.class() != Class::Host {
+            return Rendered::TooLarge;
+        }
+        let reserved = self
+            .reserved
+            .take()
+            .and_then(|(room, reservation)| (room >= bytes).then_some(reservation));
+        let Some(reservation) = reserved.or_else(|| self.account.try_reserve(bytes)) else {
+            return Rendered::Needs(bytes);
+        };
+        let now = published.times.cluster_now(&published.view, handle.clock.now());
+        Rendered::Done(Success {
+            status: StatusCode::OK,
+            index: published.view.index(),
+            raft: (published.status.applied, published.status.term),
+            body: Body::Full(reservation.attach(keys_render::got(node, published.times, now))),
+        })
     }
 }
 
 /// Reads and renders a listing beside the thread that serves all clients. The state as published stands still meanwhile.
-async fn long_listing(app: &App, key: Key, recursive: bool) -> Result<Result<Success, StoreError>, Failure> {
+async fn long_listing(
+    app: &App,
+    mut room: Room,
+    key: Key,
+    recursive: bool,
+) -> Result<Result<Rendered, StoreError>, Failure> {
     // It is never closed.
     let turn = Arc::clone(&app.long_listings).acquire_owned().await;
-    let (published, clock) = (app.handle.published(), app.handle.clock);
+    let handle = app.handle.clone();
     let read = spawn_blocking(move || {
-        let _turn = turn;
-        let node = published.view.get(&key, recursive)?;
-        Ok(got(&published, &node, clock))
+        let (_turn, published) = (turn, handle.published());
+        Ok(room.render(&handle, &published, &published.view.get(&key, recursive)?))
     });
     // Only a runtime that ends gives up such work.
     read.await.map_err(|_| Refusal::Stopped.into())
 }
 
-async fn write(app: &App, kind: Kind, brief: bool) -> Result<Success, Failure> {
-    let reply = app.handle.propose(kind).await?;
+async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Result<Success, Failure> {
+    let reply = app
+        .handle
+        .propose_as(account.class(), kind, Permit::default())
+        .await?;
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     // A write of a client makes one event.
@@ -198,20 +274,19 @@ async fn write(app: &App, kind: Kind, brief: bool) -> Result<Success, Failure> {
         StatusCode::OK
     };
     let body = if brief {
-        keys_render::brief(event.action)
+        keys_render::brief(event.action).into()
     } else {
-        keys_render::event(event, times)
+        account
+            .reserve(keys_render::events_len(&applied.events))
+            .await
+            .attach(keys_render::event(event, times))
     };
     Ok(Success {
         status,
         index: event.index,
         raft: (reply.applied, reply.term),
-        body: full(body),
+        body: Body::Full(body),
     })
-}
-
-fn full(document: Vec<u8>) -> Body {
-    Body::Full(Bytes::from(document))
 }
 
 impl Success {

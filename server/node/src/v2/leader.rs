@@ -22,7 +22,7 @@ pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Res
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     permit(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
-    let words = Parameters::read(&app, request).await?;
+    let words = Parameters::read(request).await?;
     let name = |cause: &str| match words.get("name") {
         Some(name) if !name.is_empty() => Ok(name.into()),
         Some(_) | None => Err(parameter(NAME_REQUIRED, cause)),

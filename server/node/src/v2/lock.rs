@@ -5,7 +5,7 @@ pub(crate) mod queue;
 use crate::http::{form, path};
 use crate::v2::App;
 use crate::v2::auth::{self, RequestCredentials};
-use crate::v2::error::{Denied, Failure, allow};
+use crate::v2::error::{Denied, allow};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use berth_store::{StoreError, Value, code};
@@ -39,7 +39,7 @@ pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Resul
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     permit(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
-    let words = Parameters::read(&app, request).await?;
+    let words = Parameters::read(request).await?;
     match method {
         Method::POST => acquire(&queue, &words, words.get("value").unwrap_or_default().into()).await,
         Method::PUT => {
@@ -143,7 +143,7 @@ pub(crate) struct Parameters(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Parameters {
     /// Reads them. The body counts if it is a form.
-    pub(crate) async fn read(app: &App, request: Request) -> Result<Parameters, Denied> {
+    pub(crate) async fn read(request: Request) -> Result<Parameters, Denied> {
         let (head, body) = request.into_parts();
         let unreadable = |cause: &str| parameter(code::INVALID_FORM, cause);
         let has_form = (head.method == Method::PUT || head.method == Method::POST)
@@ -151,11 +151,9 @@ impl Parameters {
                 .map_err(unreadable)?;
         let mut form = None;
         if has_form {
-            let reserved = app.handle.reserve(MAX_FORM_BYTES).map_err(Failure::from)?;
             let read = tokio::time::timeout(FORM_TIME, axum::body::to_bytes(body, MAX_FORM_BYTES)).await;
             let read = read.map_err(|_| unreadable("unexpected EOF"))?;
             form = Some(read.map_err(|_| Denied::Unreadable)?);
-            drop(reserved);
         }
         let mut words = Vec::new();
         let query = head.uri.query().unwrap_or_default().as_bytes();

@@ -5,6 +5,7 @@ mod syntax;
 
 pub(crate) use request::{check_type, checked_urls};
 
+use crate::handle::Handle;
 use crate::membership::{MembershipChange, Verdict};
 use crate::v2::App;
 use crate::v2::error::{Refused, allow};
@@ -106,7 +107,7 @@ impl App {
         let id = text.as_deref().map(id).transpose()?;
         let verdict = self.handle.change(MembershipChange::Lead { id }).await;
         if let Verdict::Unsafe(why) = verdict {
-            return Err(Refused::CannotLead(why));
+            return Err(Refused::Conflict(why));
         }
         made(verdict, &text.unwrap_or_default()).map(|()| self.done())
     }
@@ -127,6 +128,7 @@ fn made(verdict: Verdict, text: &str) -> Result<(), Refused> {
         Verdict::Unknown => Err(Refused::NoMember(text.to_owned())),
         Verdict::UrlTaken => Err(Refused::PeerUrlExists),
         Verdict::IdTaken => Err(Refused::MemberExists),
+        Verdict::Unsafe(why) if why == Handle::PLAIN_URL_ERROR => Err(Refused::Conflict(why)),
         Verdict::Unsafe(why) => {
             tracing::warn!(why, "a change of the members was refused");
             Err(Refused::Internal)

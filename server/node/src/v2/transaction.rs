@@ -1,11 +1,12 @@
 //! `/berth/transaction`: several writes in one step, or none of them.
 
+use crate::budget::Permit;
 use crate::http::pace::Pace;
 use crate::keys_render;
 use crate::v2::auth::{self, RequestCredentials};
 use crate::v2::body::{self, Body};
 use crate::v2::error::{Failure, allow};
-use crate::v2::keys::Success;
+use crate::v2::keys::{Success, read_body};
 use crate::v2::keys_parse::{self, bad};
 use crate::v2::{Answer, App, members};
 use axum::response::IntoResponse as _;
@@ -40,13 +41,7 @@ pub(crate) async fn answer(app: &App, pace: &Arc<Pace>, request: Request<Incomin
 
 async fn attempt(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Result<Success, Failure> {
     let (head, incoming) = request.into_parts();
-    pace.body();
-    let _reserved = app.handle.reserve(body::expected_bytes(&incoming))?;
-    let expects_continue = head.headers.contains_key(header::EXPECT);
-    let document = body::read(incoming, expects_continue)
-        .await
-        .map_err(Failure::Form)?;
-    pace.work();
+    let (document, upload) = read_body(app, pace, &head, incoming).await?;
     let transaction = parse(&document)?;
     drop(document);
     let credentials = RequestCredentials::new(&head.headers, &head.extensions);
@@ -56,15 +51,31 @@ async fn attempt(app: &App, pace: &Arc<Pace>, request: Request<Incoming>) -> Res
         let cause = format!("member {name} does not know transactions, or was not heard of yet");
         return Err(bad(code::UNKNOWN_TO_MEMBER, cause).into());
     }
-    let reply = app.handle.propose(kind).await?;
+    let reply = app
+        .handle
+        .propose_as(pace.account.class(), kind, Permit::default())
+        .await?;
+    drop(upload);
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     let index = applied.events.last().map_or(reply.index, |event| event.index);
+    let mut events = applied.events;
+    if keys_render::events_len(&events) > app.handle.shared.budget.shares.max_response {
+        // The writes are done, so the client gets all but their values.
+        for event in events.iter_mut().map(Arc::make_mut) {
+            event
+                .prev
+                .iter_mut()
+                .chain([&mut event.node])
+                .for_each(|node| node.value = None);
+        }
+    }
+    let reservation = pace.account.reserve(keys_render::events_len(&events)).await;
     Ok(Success {
         status: StatusCode::OK,
         index,
         raft: (reply.applied, reply.term),
-        body: Body::Full(keys_render::transaction(index, &applied.events, times).into()),
+        body: Body::Full(reservation.attach(keys_render::transaction(index, &events, times))),
     })
 }
 

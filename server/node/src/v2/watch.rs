@@ -1,5 +1,6 @@
 //! Watches: the head of the answer goes out at once, each event as a line in a chunk of its own.
 
+use crate::budget::Charge;
 use crate::http::pace::Pace;
 use crate::keys_render;
 use crate::metrics::Metrics;
@@ -24,6 +25,8 @@ pub(crate) async fn answer(
     guard: Option<Box<WatchGuard>>,
 ) -> Result<Success, Failure> {
     Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
+    // The replica and the guard each keep the key.
+    let key = pace.account.charge(2 * request.key.as_bytes().len());
     match app.handle.watch(request).await? {
         WatchResponse::Open {
             index,
@@ -36,6 +39,7 @@ pub(crate) async fn answer(
                 pace: Arc::clone(pace),
                 shared: Arc::clone(&app.handle.shared),
                 guard,
+                _key: key,
                 receivers: 1,
                 done: false,
             };
@@ -62,6 +66,7 @@ pub(crate) struct WatchBody {
     pace: Arc<Pace>,
     shared: Arc<Shared>,
     guard: Option<Box<WatchGuard>>,
+    _key: Charge,
     /// About how many readers the last event had.
     receivers: u32,
     done: bool,

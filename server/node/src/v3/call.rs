@@ -1,8 +1,10 @@
 //! One call: who makes it, and the ways to the state that all handlers share.
 
 use super::failure::Failure;
+use super::inbound::Wire;
 use super::outbound::{Encoding, Reply};
 use super::token;
+use crate::budget::{Account, Charge, Class, Permit, Reservation, StatePin, Upload};
 use crate::requests::{Published, Shared};
 use crate::v2::{App, auth};
 use crate::v3_shared::Condition;
@@ -12,13 +14,16 @@ use berth_store::{Caller, Kind, Rights, V3_LEVEL, V3Command, V3Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, header};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How often, and how long each time, a call waits for members that have not said yet which version they are. Members that start
 /// together meet within that time.
 const MEETING_LOOKS: usize = 100;
 const MEETING_LOOK: Duration = Duration::from_millis(20);
+
+/// What a field of the metadata takes beside its name and value.
+const FIELD_BYTES: usize = 128;
 
 /// A call of any method.
 #[derive(Debug)]
@@ -27,7 +32,9 @@ pub(super) struct Call {
     pub(super) encoding: Encoding,
     pub(super) headers: HeaderMap,
     /// The common name of the client's certificate.
-    pub(super) certified: Option<Arc<str>>,
+    certified: Option<Arc<str>>,
+    charge: Charge,
+    upload: Mutex<Option<Upload>>,
 }
 
 /// Whether a read has to see every write that was answered before it.
@@ -64,6 +71,77 @@ pub(super) fn any_user(_: &Rights<'_>, _: &Keyspace) -> Result<(), Error> {
 }
 
 impl Call {
+    pub(super) fn new(
+        app: &Arc<App>,
+        account: &Arc<Account>,
+        encoding: Encoding,
+        headers: HeaderMap,
+        certified: Option<Arc<str>>,
+    ) -> Call {
+        let fields = headers
+            .iter()
+            .map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
+        let charge = account.charge(fields.sum());
+        Call {
+            app: Arc::clone(app),
+            encoding,
+            headers,
+            certified,
+            charge,
+            upload: Mutex::default(),
+        }
+    }
+
+    pub(super) fn account(&self) -> &Arc<Account> {
+        &self.charge.account
+    }
+
+    /// The charge of its request.
+    pub(super) fn upload(&self) -> MutexGuard<'_, Option<Upload>> {
+        self.upload.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the memory of a response. That depends on this client, so other clients' requests do not wait with it.
+    pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
+        if let Some(reservation) = self.account().try_reserve(bytes) {
+            return reservation;
+        }
+        self.leave_pools();
+        self.account().reserve(bytes).await
+    }
+
+    fn leave_pools(&self) {
+        self.upload().iter_mut().for_each(Upload::leave_pools);
+    }
+
+    /// Checks the credentials before a long request is read, so that it gets its sender's share of the memory.
+    pub(super) async fn classify(&self) {
+        if self.account().class() == Class::Unauthenticated {
+            // Wrong ones are refused by the handler.
+            drop(Box::pin(self.judge(&any_user)).await);
+        }
+    }
+
+    /// For a reader that keeps the present state while it waits for a turn, or for its client.
+    pub(super) fn pin_state(&self) -> StatePin {
+        self.account().pin(self.shared().published.load().view.bytes())
+    }
+
+    /// Whether all members know the commands of a level.
+    pub(super) fn all_know(&self, level: u16) -> bool {
+        self.app
+            .handle
+            .cluster
+            .without_level(level, self.shared().published.load().level)
+            .is_none()
+    }
+
+    /// Waits for memory, and then encodes a response whose values are shared with the state.
+    pub(super) async fn respond(&self, message: &impl Wire) -> Reply {
+        let reservation = self.reserve(self.encoding.estimate(message.encoded_len())).await;
+        Reply::Whole(reservation.attach(self.encoding.whole(message)))
+    }
+
     pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.app.handle.shared
     }
@@ -160,7 +238,8 @@ impl Call {
             }
             Some(shown) => {
                 let token = shown.strip_prefix(b"Bearer ").unwrap_or(shown);
-                let user = token::owner(token, users, self.app.handle.identity.cluster);
+                let user =
+                    token::Signer::of(self, &published.view).and_then(|signer| signer.owner(token, users));
                 Ok(Caller::logged_in(user.ok_or(Error::InvalidAuthToken)?))
             }
             None => Ok(self
@@ -173,6 +252,11 @@ impl Call {
     async fn judge(&self, check: &impl Check) -> Result<(Caller, Arc<Published>), Failure> {
         let published = self.app.handle.published();
         let caller = self.caller(&published).await?;
+        match caller {
+            Caller::Anonymous => {}
+            Caller::Cluster => self.account().promote(Class::Host),
+            Caller::Certified(_) | Caller::LoggedIn { .. } => self.account().promote(Class::User),
+        }
         check(&published.view.auth().rights(&caller)?, published.view.v3())?;
         Ok((caller, published))
     }
@@ -211,14 +295,22 @@ impl Call {
     /// Carries out a write. Its rights are checked again where it is applied; the check of [`Call::permit`] only keeps strangers
     /// out of the log.
     pub(super) async fn write(&self, caller: Caller, write: V3Write) -> Result<Written, Failure> {
+        self.write_in_turn(caller, write, Permit::default()).await
+    }
+
+    /// The same with a turn, which is held until the write is applied.
+    pub(super) async fn write_in_turn(
+        &self,
+        caller: Caller,
+        write: V3Write,
+        turn: Permit,
+    ) -> Result<Written, Failure> {
         self.check_led()?;
-        if self.shared().v3.is_full(self.shared().published.load().view.v3()) && write.grows() {
-            return Err(Error::NoSpace.into());
-        }
+        let kind = Kind::V3(V3Command { caller, write });
         let reply = self
             .app
             .handle
-            .propose(Kind::V3(V3Command { caller, write }))
+            .propose_as(self.account().class(), kind, turn)
             .await?;
         let applied = reply.outcome?.v3.ok_or(Error::Timeout)?;
         Ok(Written {
@@ -229,7 +321,7 @@ impl Call {
 
     /// Carries out a write that is for root alone.
     pub(super) async fn administer(&self, write: V3Write) -> Result<Done, Failure> {
-        let (caller, _) = self.permit(root).await?;
+        let caller = self.permit(root).await?.0;
         Ok(self.write(caller, write).await?.done())
     }
 
@@ -238,6 +330,7 @@ impl Call {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
+        let _state = self.pin_state();
         let turn = Arc::clone(&self.app.long_listings).acquire_owned().await;
         let done = tokio::task::spawn_blocking(move || (work(), turn)).await;
         Ok(done.map_err(|_| Error::Stopped)?.0)
@@ -259,6 +352,7 @@ impl Call {
 
     /// An answer that stays open until its stream ends, or until the member ends it.
     pub(super) fn open(&self, pieces: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static) -> Reply {
+        self.leave_pools();
         let (mut pieces, mut interrupted) = (pieces.boxed(), Box::pin(self.interrupted()));
         let guarded = stream::poll_fn(move |context| match interrupted.as_mut().poll(context) {
             std::task::Poll::Ready(failure) => std::task::Poll::Ready(Some(Err(failure))),

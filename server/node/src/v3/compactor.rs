@@ -23,6 +23,8 @@ pub(crate) async fn compact_by_itself(handle: Handle, policy: AutoCompaction) {
     let look = Duration::from_millis((compactor.kept_ms() / 10).clamp(LOOK_MS.0, LOOK_MS.1));
     loop {
         tokio::time::sleep(look).await;
+        super::token::create_secret_if_due(&handle).await;
+        compactor.quota = handle.shared.v3.quota();
         let due = {
             let published = handle.published();
             let keyspace = published.view.v3();

@@ -5,8 +5,10 @@ use super::call::{Call, Freshness};
 use super::failure::Failure;
 use super::outbound::Reply;
 use super::{kv, lease};
+use crate::budget::Charge;
 use crate::requests::Shared;
 use crate::v3_shared::Bell;
+use berth_etcd3::Message as _;
 use berth_etcd3::concurrency::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest, LockResponse,
     ProclaimRequest, ResignRequest, UnlockRequest,
@@ -20,11 +22,17 @@ use berth_mvcc::{Change, Interest, Keyspace, Span, Version, WatchSlot};
 use berth_store::{Access, Rights};
 use bytes::Bytes;
 use futures_util::stream;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The lease that a caller gets who names none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
+
+/// How often a waiter or an observer holds the name of its queue.
+const NAME_COPIES: usize = 4;
+
+/// Changes that they take at a time, unless one revision has more.
+const BATCH_BYTES: u64 = 4 << 10;
 
 pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, Failure> {
     let (header, place) = wait_to_lead(call, request.name, request.lease, None).await?;
@@ -65,16 +73,18 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, F
     Ok(Done { header })
 }
 
-pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderResponse, Failure> {
+pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, Failure> {
     let queue = queue_of(&request.name);
     let keyspace = read(&call, &queue, Freshness::Linearizable).await?;
     let leader = keyspace
         .within(queue.span())
         .min_by_key(|version| version.created());
-    Ok(LeaderResponse {
+    let response = LeaderResponse {
         header: Some(call.header_at(keyspace.revision())),
         kv: Some(leader.ok_or(Error::ElectionNoLeader)?.message()),
-    })
+    };
+    drop(keyspace);
+    Ok(call.respond(&response).await)
 }
 
 /// Tells of the leader, of each of its values, and of each next leader.
@@ -91,7 +101,8 @@ pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply,
         call: Arc::clone(&call),
         queue,
         told: None,
-        unsent: Vec::new(),
+        unsent: VecDeque::new(),
+        charge: call.account().charge(0),
     };
     observer.tell(keyspace.revision());
     Ok(call.open(stream::try_unfold(observer, async |mut observer| {
@@ -105,7 +116,8 @@ struct Observer {
     changes: Changes,
     candidates: BTreeMap<Vec<u8>, Version>,
     told: Option<Version>,
-    unsent: Vec<u8>,
+    unsent: VecDeque<LeaderResponse>,
+    charge: Charge,
 }
 
 impl Observer {
@@ -123,7 +135,13 @@ impl Observer {
                 self.tell(revision[0].version.modified());
             }
         }
-        Ok(std::mem::take(&mut self.unsent).into())
+        let (response, encoding) = (self.unsent.pop_front().unwrap_or_default(), self.call.encoding);
+        let reservation = self
+            .call
+            .account()
+            .reserve(encoding.estimate(response.encoded_len()))
+            .await;
+        Ok(reservation.attach(encoding.streamed(&response).into()))
     }
 
     fn tell(&mut self, revision: i64) {
@@ -134,8 +152,12 @@ impl Observer {
                 header: Some(self.call.header_at(revision)),
                 kv: leader.map(Version::message),
             };
-            self.call.encoding.append(&news, &mut self.unsent);
+            self.unsent.push_back(news);
         }
+        // It keeps the candidates' versions also when they have been compacted.
+        let candidates =
+            usize::try_from(self.candidates.values().map(Version::bytes).sum::<u64>()).unwrap_or(usize::MAX);
+        self.charge.set(candidates + NAME_COPIES * self.queue.key.len());
     }
 }
 
@@ -146,6 +168,7 @@ async fn wait_to_lead(
     lease: i64,
     value: Option<Bytes>,
 ) -> Result<(Option<ResponseHeader>, LeaderKey), Failure> {
+    let _names = call.account().charge(NAME_COPIES * name.len());
     let queue = queue_of(&name);
     read(&call, &queue, Freshness::Serializable).await?;
     let lease = match lease {
@@ -164,8 +187,8 @@ async fn wait_to_lead(
     };
     let key = [&queue.key[..], format!("{lease:x}").as_bytes()].concat().into();
     let call = Arc::new(call);
-    // On a task of its own: a key that is written after its client has left is taken back too.
-    let entered = tokio::spawn(enter(
+    let bytes = name.len() + value.as_ref().map_or(0, Bytes::len);
+    let entering = enter(
         Arc::clone(&call),
         LeaderKey {
             name,
@@ -174,8 +197,14 @@ async fn wait_to_lead(
             lease,
         },
         value,
-    ));
-    let mut waiter = entered.await.map_err(|_| Error::Stopped)??;
+    );
+    // On a task of its own: a key that is written after its client has left is taken back too.
+    let mut waiter = call
+        .shared()
+        .budget
+        .detach(bytes, entering)
+        .await
+        .ok_or(Error::Stopped)??;
     let place = waiter.place.clone();
     let wait = async {
         loop {
@@ -268,6 +297,10 @@ fn queue_of(name: &[u8]) -> Interest {
 async fn read(call: &Call, queue: &Interest, freshness: Freshness) -> Result<Arc<Keyspace>, Failure> {
     let may_read =
         |rights: &Rights<'_>, _: &Keyspace| rights.check(Span::new(&queue.key, &queue.end), Access::Read);
+    if !call.shared().published.load().view.v3().has_few(queue.span()) {
+        // The caller is going to scan them. So each such call has a turn of its own, and other clients come in between.
+        call.aside(|| ()).await?;
+    }
     Ok(Arc::clone(call.read(freshness, may_read).await?.1.view.v3()))
 }
 
@@ -337,7 +370,7 @@ impl Changes {
                     .shared
                     .v3
                     .watches()
-                    .take(*slot, u64::MAX)
+                    .take(*slot, BATCH_BYTES)
                     .map_err(|_| Error::Compacted)?;
                 if !batch.changes.is_empty() {
                     return Ok(batch.changes);

@@ -73,7 +73,7 @@ impl From<Refusal> for Failure {
                 Code::Unavailable,
                 "this member was restored from a backup, and the cluster that it belonged to lives on",
             ),
-            Refusal::DiskFull => Error::NoSpace.into(),
+            Refusal::DiskFull | Refusal::MemoryFull => Error::NoSpace.into(),
             Refusal::Overloaded => Error::TooManyRequests.into(),
             Refusal::Stopped => Error::Stopped.into(),
         }

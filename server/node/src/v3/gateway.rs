@@ -8,6 +8,7 @@ use super::services::Running;
 use crate::http::pace::Pace;
 use crate::v2::body::{self, Body};
 use crate::v2::{Answer, App, error};
+use berth_grpc::Code;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
@@ -15,6 +16,8 @@ use hyper::body::Incoming;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::time::{Instant, sleep_until};
 
 /// What a page of another site hears. It could send such a request without being asked for leave, since any content type is read.
 const OTHER_ORIGIN: &str = "the origin of the request is not let in; --cors does that\n";
@@ -38,7 +41,7 @@ pub(crate) async fn answer(
     } else if is_foreign(app, &head.headers) {
         Err(error::plain(StatusCode::FORBIDDEN, OTHER_ORIGIN))
     } else {
-        let running = Running::by_path(path, &app.handle.shared);
+        let running = Running::by_path(path, &app.handle.shared, &pace.account);
         running.ok_or_else(|| error::plain(StatusCode::NOT_FOUND, "Not Found\n"))
     };
     let mut running = match running {
@@ -49,19 +52,27 @@ pub(crate) async fn answer(
             return refusal;
         }
     };
-    let call = Call {
-        app: Arc::clone(app),
-        encoding: Encoding::Json,
-        headers: head.headers,
-        certified: pace.client_name().cloned(),
+    let timeout = head
+        .headers
+        .get("grpc-timeout")
+        .and_then(|value| berth_http2::parse_timeout(value.as_bytes()));
+    let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+    let call = Call::new(
+        app,
+        &pace.account,
+        Encoding::Json,
+        head.headers,
+        pace.client_name().cloned(),
+    );
+    let reply = tokio::select! {
+        biased;
+        failure = expired(deadline) => Err(failure),
+        reply = running.answer(call, Inbound::Json(incoming, BytesMut::new())) => reply,
     };
-    match running
-        .answer(call, Inbound::Json(incoming, BytesMut::new()))
-        .await
-    {
+    match reply {
         Ok(Reply::Whole(document)) => with_json(StatusCode::OK, Body::Full(document)),
         Ok(Reply::Pieces(pieces)) => {
-            let pace = Arc::clone(pace);
+            let (pace, pieces) = (Arc::clone(pace), until(deadline, pieces));
             let open = Open {
                 pieces,
                 running,
@@ -80,6 +91,24 @@ pub(crate) async fn answer(
             with_json(failure.http_status(), Body::Full(document.into()))
         }
     }
+}
+
+/// Resolves at the deadline of a call, if it has one.
+async fn expired(deadline: Option<Instant>) -> Failure {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+    Failure::new(Code::DeadlineExceeded, "context deadline exceeded")
+}
+
+fn until(deadline: Option<Instant>, mut pieces: Pieces) -> Pieces {
+    let mut expired = Box::pin(expired(deadline));
+    let next = move |context: &mut Context<'_>| match expired.as_mut().poll(context) {
+        Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
+        Poll::Pending => pieces.poll_next_unpin(context),
+    };
+    stream::poll_fn(next).boxed()
 }
 
 /// Whether a browser sends this for a page that is neither this member's own nor one that may read its answers.

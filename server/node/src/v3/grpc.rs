@@ -3,8 +3,9 @@
 use super::call::Call;
 use super::failure::Failure;
 use super::inbound::Inbound;
-use super::outbound::{Encoding, Pieces, Reply};
-use super::services::Running;
+use super::outbound::{Encoding, Reply};
+use super::services::{KV, Running};
+use crate::budget::Account;
 use crate::v2::App;
 use berth_grpc::{Code, Messages, Status};
 use berth_http2::{RequestBody, Service};
@@ -12,13 +13,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use http::HeaderMap;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// Answers the calls of one connection.
 pub(crate) struct Calls {
     pub(crate) app: Arc<App>,
+    pub(crate) account: Arc<Account>,
     /// The common name of the client's certificate.
     pub(crate) certified: Option<Arc<str>>,
 }
@@ -27,43 +30,60 @@ impl Service for Calls {
     type Answer = Answer;
     type Call = BoxFuture<'static, Result<Answer, Status>>;
 
+    fn ends_by_itself(&self, path: &str) -> bool {
+        path.strip_prefix('/').is_some_and(|path| path.starts_with(KV))
+    }
+
     fn call(&self, path: &str, headers: HeaderMap, body: RequestBody) -> Self::Call {
-        let Some(mut running) = Running::by_name(path, &self.app.handle.shared) else {
+        let Some(mut running) = Running::by_name(path, &self.app.handle.shared, &self.account) else {
             // Cut short: a client can repeat a long path with one byte.
             let status = Status::new(Code::Unimplemented, format!("unknown method {path:.200}"));
             return Box::pin(std::future::ready(Err(status)));
         };
-        let call = Call {
-            app: Arc::clone(&self.app),
-            encoding: Encoding::Grpc,
+        if self.account.is_closed() {
+            // One read of the socket can bring thousands of calls, which all get a turn before the connection ends.
+            return Box::pin(std::future::pending());
+        }
+        let call = Call::new(
+            &self.app,
+            &self.account,
+            Encoding::Grpc,
             headers,
-            certified: self.certified.clone(),
-        };
+            self.certified.clone(),
+        );
+        let account = Arc::clone(&self.account);
         Box::pin(async move {
-            let reply = running.answer(call, Inbound::Grpc(Messages::new(body))).await;
-            Ok(Answer(match reply.map_err(Failure::status)? {
-                Reply::Whole(bytes) => Rest::Whole(Some(bytes)),
-                Reply::Pieces(pieces) => Rest::Pieces(pieces, running),
-            }))
+            let reply = {
+                let mut answer = pin!(running.answer(call, Inbound::Grpc(Messages::new(body))));
+                poll_fn(|context| {
+                    if account.is_closed() {
+                        Poll::Pending
+                    } else {
+                        answer.as_mut().poll(context)
+                    }
+                })
+                .await
+            };
+            Ok(Answer(reply.map_err(Failure::status)?, running))
         })
     }
 }
 
-/// The messages of an answer.
-pub(crate) struct Answer(Rest);
-
-enum Rest {
-    Whole(Option<Bytes>),
-    Pieces(Pieces, Running),
-}
+/// The messages of an answer, and its call.
+pub(crate) struct Answer(Reply, Running);
 
 impl Stream for Answer {
     type Item = Result<Bytes, Status>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let (pieces, running) = match &mut self.0 {
-            Rest::Whole(bytes) => return Poll::Ready(bytes.take().map(Ok)),
-            Rest::Pieces(pieces, running) => (pieces, running),
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Answer(reply, running) = self.get_mut();
+        let pieces = match reply {
+            // A message has at least its length.
+            Reply::Whole(bytes) => {
+                return Poll::Ready((!bytes.is_empty()).then(|| Ok(std::mem::take(bytes))));
+            }
+            Reply::Pieces(_) if running.charge.account.is_closed() => return Poll::Pending,
+            Reply::Pieces(pieces) => pieces,
         };
         let next = ready!(pieces.poll_next_unpin(context));
         match &next {

@@ -1,10 +1,13 @@
 //! The messages that a client sends in a call.
 
+use super::call::Call;
+use super::complexity;
 use super::failure::Failure;
-use crate::handle::{Handle, Reserved};
+use crate::budget::{Charge, SHORT_REQUEST_BYTES, Stalled, Upload};
 use crate::metrics::Metrics;
 use crate::v2::body::{self, FormError};
 use berth_etcd3::json::{self, Json};
+use berth_etcd3::kv::TxnRequest;
 use berth_etcd3::{Error, Message};
 use berth_grpc::{Code, Messages};
 use berth_http2::RequestBody;
@@ -12,17 +15,13 @@ use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::Value;
-use std::time::Duration;
+use std::any::TypeId;
 
 /// What gRPC itself takes beyond the limit of a request, as in etcd: so a request that is a little too large hears etcd's words.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
 /// The longest message on a stream. It names a lease, or the range of a watch.
 const MAX_STREAMED_BYTES: usize = 64 << 10;
-
-/// A request of more bytes is accounted for with the bodies of all others, and has [`BODY_TIME`] to arrive.
-const SMALL_BYTES: usize = 4 << 10;
-const BODY_TIME: Duration = Duration::from_secs(30);
 
 /// A message of the API.
 pub(super) trait Wire: Message + Json + 'static {}
@@ -38,54 +37,50 @@ pub(super) enum Inbound {
 }
 
 impl Inbound {
-    /// The only request of a call, and its account.
-    pub(super) async fn only<M: Wire>(self, handle: &Handle) -> Result<(M, Option<Reserved>), Failure> {
-        let most = handle.shared.limits.v3.request_bytes + OVERHEAD_BYTES;
-        let missing = || Failure::new(Code::InvalidArgument, "the call has no request");
+    /// The only request of a call, and its charge.
+    pub(super) async fn only<M: Wire>(self, call: &Call) -> Result<(M, Upload), Failure> {
+        let most = call.shared().limits.v3.request_bytes + OVERHEAD_BYTES;
         match self {
             Inbound::Grpc(mut messages) => {
-                let length = messages.next_length().await?.ok_or_else(missing)?;
-                check_length(length, most)?;
-                Metrics::add(&handle.shared.v3.counts.received_bytes, length as u64);
-                if length <= SMALL_BYTES {
-                    return Ok((messages.next().await?.ok_or_else(missing)?, None));
-                }
-                let reserved = handle.reserve(length)?;
-                let message = Box::pin(in_time(messages.next())).await??.ok_or_else(missing)?;
-                Ok((message, Some(reserved)))
+                let is_txn = TypeId::of::<M>() == TypeId::of::<TxnRequest>();
+                let upload = receive(call, &mut messages, most, is_txn).await?;
+                Ok((messages.next().await?.ok_or_else(missing)?, upload))
             }
             Inbound::Json(incoming, _) => {
                 // Base64 makes four bytes of three.
-                let most = most / 3 * 4;
-                let reserved = handle.reserve(body::expected_within(&incoming, most))?;
-                let document = Box::pin(in_time(body::read_within(incoming, false, most))).await?;
-                let document = document.map_err(|error| match error {
-                    FormError::TooLarge => Failure::from(Error::RequestTooLarge),
-                    FormError::Cut => unreadable("the request ends too early"),
-                })?;
-                Metrics::add(&handle.shared.v3.counts.received_bytes, document.len() as u64);
-                let message = match serde_json::Deserializer::from_slice(&document).into_iter().next() {
-                    Some(value) => from_value(&value.map_err(unreadable)?)?,
-                    None => M::default(),
-                };
-                Ok((message, Some(reserved)))
+                let (value, upload) = Box::pin(receive_json(call, incoming, most / 3 * 4)).await?;
+                Ok((
+                    value.as_ref().map(from_value).transpose()?.unwrap_or_default(),
+                    upload,
+                ))
             }
         }
     }
 
-    /// The next request of a stream; none when the client has sent all. Dropped on the way, it loses nothing.
-    pub(super) async fn next<M: Wire>(&mut self) -> Result<Option<M>, Failure> {
+    /// The next request of a stream; none when the client has sent all. Dropped on the way, it loses nothing. `buffer` is set to
+    /// what has been read ahead.
+    pub(super) async fn next<M: Wire>(&mut self, buffer: &mut Charge) -> Result<Option<M>, Failure> {
         let (incoming, read) = match self {
             Inbound::Grpc(messages) => {
+                // A single byte that is left keeps the whole buffer.
+                if messages.is_drained() {
+                    buffer.set(0);
+                }
                 let Some(length) = messages.next_length().await? else {
                     return Ok(None);
                 };
                 check_length(length, MAX_STREAMED_BYTES)?;
-                return Ok(messages.next().await?);
+                loop {
+                    buffer.set(buffer.bytes().max(messages.buffered().len()));
+                    if messages.buffered().len() >= length || !messages.read().await? {
+                        return Ok(messages.next().await?);
+                    }
+                }
             }
             Inbound::Json(incoming, read) => (incoming, read),
         };
         loop {
+            buffer.set(buffer.bytes().max(read.capacity()));
             let mut documents = serde_json::Deserializer::from_slice(read).into_iter::<Value>();
             match documents.next() {
                 Some(Ok(value)) => {
@@ -116,9 +111,76 @@ fn check_length(length: usize, most: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn in_time<T>(read: impl Future<Output = T>) -> Result<T, Failure> {
-    let read = tokio::time::timeout(BODY_TIME, read).await;
-    read.map_err(|_| Failure::new(Code::DeadlineExceeded, "the request did not arrive within 30 s"))
+/// Reads until the first message is whole.
+async fn receive(
+    call: &Call,
+    messages: &mut Messages<RequestBody>,
+    most: usize,
+    is_txn: bool,
+) -> Result<Upload, Failure> {
+    let length = messages.next_length().await?.ok_or_else(missing)?;
+    check_length(length, most)?;
+    Metrics::add(&call.shared().v3.counts.received_bytes, length as u64);
+    if length > SHORT_REQUEST_BYTES {
+        let _read = call.account().charge(messages.buffered().len());
+        call.classify().await;
+    }
+    let mut upload = Upload::new(call.account(), length);
+    loop {
+        upload
+            .arrived(messages.buffered().len())
+            .await
+            .map_err(|_| crate::handle::Refusal::Overloaded)?;
+        if let Some(message) = messages.buffered().get(..length) {
+            if is_txn {
+                add_parts(call, &mut upload, complexity::encoded_parts(message))?;
+            }
+            return Ok(upload);
+        }
+        if !Box::pin(upload.receive(messages.read())).await?? {
+            return Err(missing());
+        }
+    }
+}
+
+/// The first document of a body, if it has one.
+async fn receive_json(
+    call: &Call,
+    incoming: Incoming,
+    most: usize,
+) -> Result<(Option<Value>, Upload), Failure> {
+    if body::may_be_long(&incoming) {
+        call.classify().await;
+    }
+    let read = body::read(incoming, false, most, call.account()).await;
+    let (document, mut upload) = read.map_err(|error| match error {
+        FormError::TooLarge => Error::RequestTooLarge.into(),
+        FormError::Cut => unreadable("the request ends too early"),
+        FormError::Stalled => Stalled.into(),
+        FormError::Overloaded => Error::TooManyRequests.into(),
+    })?;
+    Metrics::add(&call.shared().v3.counts.received_bytes, document.len() as u64);
+    add_parts(call, &mut upload, complexity::json_parts(&document))?;
+    let value = serde_json::Deserializer::from_slice(&document).into_iter().next();
+    Ok((value.transpose().map_err(unreadable)?, upload))
+}
+
+fn add_parts(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error> {
+    if parts > complexity::max_parts(call.shared().limits.v3.txn_ops) {
+        return Err(Error::TooManyOps);
+    }
+    upload.add(parts * complexity::PART_BYTES);
+    Ok(())
+}
+
+impl From<Stalled> for Failure {
+    fn from(_: Stalled) -> Failure {
+        Failure::new(Code::DeadlineExceeded, "the request came too slowly")
+    }
+}
+
+fn missing() -> Failure {
+    Failure::new(Code::InvalidArgument, "the call has no request")
 }
 
 fn from_value<M: Wire>(value: &Value) -> Result<M, Failure> {

@@ -1,25 +1,42 @@
 //! The writes of `KV`. A put and a delete are transactions of one operation.
 
 use super::call::{Call, Freshness, Written};
+use super::complexity;
 use super::failure::Failure;
 use super::inbound::Wire;
 use super::outbound::Reply;
+use crate::budget::Reservation;
 use berth_etcd3::kv::{
     CompactionRequest, DeleteRangeRequest, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 use berth_etcd3::{Done, Error, Message as _, ResponseHeader};
-use berth_mvcc::{Answer, Keyspace, Outcome, Version, check_txn};
-use berth_store::{Rights, V3Write};
+use berth_grpc::Code;
+use berth_mvcc::{Answer, Cost, Keyspace, Outcome, Version, check_txn};
+use berth_store::{Caller, LIMITS_LEVEL, RANGE_BYTES, Rights, V3Write};
+use std::sync::Arc;
 
-pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Failure> {
+/// The [`Cost`] of a transaction may have this many steps, or visit all keys twice. Other writes wait meanwhile.
+const MAX_STEPS: u64 = 1_000_000;
+
+/// One with more steps waits for its turn, and is checked beside the thread that serves clients.
+const CHEAP_STEPS: u64 = 256;
+
+/// Ranges are read outside of the event loop, so they may take this many times as long.
+const RANGE_FACTOR: u64 = 16;
+
+/// A longer response is encoded beside the thread that serves clients.
+const SHORT_RESPONSE_BYTES: usize = 4 << 20;
+
+pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, Failure> {
     let (header, mut outcome) = run(&call, TxnRequest::only(request)).await?;
     let Some((_, Answer::Put(previous))) = outcome.answers.pop() else {
         return Err(Error::Timeout.into());
     };
-    Ok(PutResponse {
+    let response = PutResponse {
         header: Some(header),
         prev_kv: previous.as_ref().map(Version::message),
-    })
+    };
+    Ok(call.respond(&response).await)
 }
 
 pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Reply, Failure> {
@@ -44,19 +61,73 @@ pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Do
 }
 
 async fn reply<A: Wire>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> A) -> Result<Reply, Failure> {
+    let (writes, mut ranges) = (txn.writes(), 0_usize);
+    txn.any(&mut |operation| {
+        ranges += usize::from(writes && matches!(operation, Operation::Range(_)));
+        false
+    });
+    let _states = call.account().charge(ranges.saturating_sub(1) * RANGE_BYTES);
     let (header, outcome) = run(call, txn).await?;
     let (encoding, is_short) = (call.encoding, outcome.is_short());
-    let encode = move || Ok(encoding.whole(&shape(outcome.response(header)?)));
-    if is_short {
+    let reserved = reserve(call, outcome, is_short).await;
+    let (outcome, bytes, reservation) = reserved.map_err(|mut failure| {
+        if writes {
+            failure.text = format!("the transaction was applied, but {}", failure.text).into();
+        }
+        failure
+    })?;
+    let encode = move || {
+        Ok(Reply::Whole(
+            reservation.attach(encoding.whole(&shape(outcome.response(header)?))),
+        ))
+    };
+    if is_short && bytes <= SHORT_RESPONSE_BYTES {
         encode()
     } else {
-        call.aside(encode).await?
+        Box::pin(call.aside(encode)).await?
     }
+}
+
+/// Measures the response, and waits for its memory.
+async fn reserve(
+    call: &Call,
+    outcome: Outcome,
+    is_short: bool,
+) -> Result<(Outcome, usize, Reservation), Failure> {
+    let mut steps = RANGE_FACTOR * max_steps(call.shared().published.load().view.v3());
+    let measure = move || (outcome.response_bytes(&mut steps), outcome);
+    let (bytes, outcome) = if is_short {
+        measure()
+    } else {
+        Box::pin(call.aside(measure)).await?
+    };
+    let bytes = call
+        .encoding
+        .estimate(usize::try_from(bytes?).unwrap_or(usize::MAX));
+    let most = call.shared().budget.shares.max_response;
+    if bytes > most {
+        let text = format!(
+            "the response would have more than {} MiB: read the keys with Range",
+            most >> 20
+        );
+        return Err(Failure::new(Code::ResourceExhausted, text));
+    }
+    let reservation = match call.account().try_reserve(bytes) {
+        Some(reservation) => reservation,
+        None => {
+            let _state = call.pin_state();
+            call.reserve(bytes).await
+        }
+    };
+    Ok((outcome, bytes, reservation))
 }
 
 /// Runs a transaction: through the log if it may write, else on the published state.
 pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome), Failure> {
     check_txn(&txn, call.shared().limits.v3.txn_ops)?;
+    if complexity::parts(&txn) > complexity::max_parts(call.shared().limits.v3.txn_ops) {
+        return Err(Error::TooManyOps.into());
+    }
     if !txn.writes() {
         return Box::pin(read(call, txn)).await;
     }
@@ -64,9 +135,52 @@ pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader,
         return Err(Error::RequestTooLarge.into());
     }
     let may_run = |rights: &Rights<'_>, keyspace: &Keyspace| rights.check_txn(&txn, keyspace);
-    let (caller, _) = call.permit(may_run).await?;
-    let Written { header, outcome } = call.write(caller, V3Write::Txn(txn)).await?;
+    let caller = call.permit(may_run).await?.0;
+    let Written { header, outcome } = if Cost::depends_on_state(&txn) {
+        Box::pin(write_within_limits(call, caller, txn)).await?
+    } else {
+        call.write(caller, V3Write::Txn(txn)).await?
+    };
     Ok((header, outcome.ok_or(Error::Timeout)?))
+}
+
+fn max_steps(keyspace: &Keyspace) -> u64 {
+    MAX_STEPS.max(2 * keyspace.key_count() as u64)
+}
+
+/// Checks the cost in the published state. The state may change before the write is applied, so the limits go into the log with it
+/// as soon as all members know how.
+async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Result<Written, Failure> {
+    let keyspace = || Arc::clone(call.shared().published.load().view.v3());
+    let quota = call.shared().limits.v3.quota_bytes;
+    let limited = |txn, max_steps| {
+        if call.all_know(LIMITS_LEVEL) {
+            V3Write::LimitedTxn {
+                txn,
+                max_steps,
+                quota,
+            }
+        } else {
+            V3Write::Txn(txn)
+        }
+    };
+    if keyspace().check_cost(&txn, CHEAP_STEPS, quota).is_ok() {
+        match call
+            .write(caller.clone(), limited(txn.clone(), 4 * CHEAP_STEPS))
+            .await
+        {
+            // The state has grown meanwhile, and nothing was applied.
+            Err(failure) if failure == Error::TooMuchWork.into() => {}
+            written => return written,
+        }
+    }
+    let turn = call.app.costly_txns.take(1).await;
+    let keyspace = keyspace();
+    let max_steps = max_steps(&keyspace);
+    let txn = call
+        .aside(move || keyspace.check_cost(&txn, max_steps, quota).map(|()| txn))
+        .await??;
+    call.write_in_turn(caller, limited(txn, max_steps), turn).await
 }
 
 async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome), Failure> {
@@ -80,10 +194,15 @@ async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, Outcome),
     };
     let mut keyspace = Keyspace::clone(call.read(freshness, may_run).await?.1.view.v3());
     let header = call.header_at(keyspace.revision());
-    let outcome = if txn.compare.iter().all(|compare| compare.range_end.is_empty()) {
+    let outcome = if keyspace.check_cost(&txn, CHEAP_STEPS, 0).is_ok() {
         keyspace.txn(&txn)
     } else {
-        call.aside(move || keyspace.txn(&txn)).await?
+        call.aside(move || {
+            keyspace
+                .check_cost(&txn, max_steps(&keyspace), 0)
+                .and_then(|()| keyspace.txn(&txn))
+        })
+        .await?
     };
     Ok((header, outcome?))
 }

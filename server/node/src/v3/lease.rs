@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// Renewals of one stream that are on their way together. Further ones wait in the connection.
 const RENEWALS_AT_A_TIME: usize = 256;
 
+/// What each of them is charged.
+const RENEWAL_BYTES: usize = 1 << 10;
+
 pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, Failure> {
     make(&call, request).await
 }
@@ -46,9 +49,13 @@ pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, 
 
 pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
     let call = Arc::new(call);
-    let requests = stream::try_unfold(inbound, async |mut inbound| {
-        Ok(inbound.next::<LeaseId>().await?.map(|request| (request, inbound)))
-    });
+    let requests = stream::try_unfold(
+        (inbound, call.account().charge(0)),
+        async |(mut inbound, mut buffer)| {
+            let request = inbound.next::<LeaseId>(&mut buffer).await?;
+            Ok(request.map(|request| (request, (inbound, buffer))))
+        },
+    );
     let renewing = Arc::clone(&call);
     let renewals = requests.map_ok(move |request| renew(Arc::clone(&renewing), request.id));
     call.open(renewals.try_buffered(RENEWALS_AT_A_TIME).boxed())
@@ -56,6 +63,7 @@ pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
 
 /// A lease that is gone has 0 seconds; that is no error.
 async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, Failure> {
+    let _renewal = call.account().charge(RENEWAL_BYTES);
     call.permit(any_user).await?;
     ask(&call, id, true).await?;
     Metrics::add(&call.shared().v3.counts.renewals, 1);
@@ -105,7 +113,9 @@ pub(super) async fn time_to_live(
         id,
         ttl: lease.map_or(-1, left),
         granted_ttl: lease.map_or(0, |lease| lease.ttl),
-        keys: keys.map(Bytes::copy_from_slice).collect(),
+        keys: keys
+            .filter_map(|key| Some(published.view.v3().get(key)?.message().key))
+            .collect(),
     })
 }
 

@@ -4,6 +4,7 @@
 use super::call::{Call, Freshness};
 use super::failure::Failure;
 use super::outbound::{Encoding, Reply};
+use crate::budget::Account;
 use crate::metrics::Metrics;
 use berth_etcd3::kv::{KeyValue, RangeRequest, RangeResponse};
 use berth_etcd3::{Message as _, ResponseHeader, json};
@@ -16,6 +17,10 @@ use std::sync::Arc;
 
 /// Bytes of keys and values in one piece, unless one key has more.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// What a key of a piece takes beside its own bytes: before it is encoded, and afterwards.
+const KEY_BYTES: usize = 160;
+const NUMBERS_BYTES: usize = 24;
 
 /// The longest message that clients of gRPC can take.
 const MAX_MESSAGE_BYTES: usize = (2 << 30) - 1;
@@ -32,54 +37,108 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Fa
     let keyspace = Arc::clone(call.read(freshness, may_read).await?.1.view.v3());
     Metrics::add(&call.shared().v3.counts.ranges, 1);
     let (header, encoding) = (call.header_at(keyspace.revision()), call.encoding);
-    if keyspace.is_short(&request) {
-        reply(keyspace.range(&request)?, header, encoding)
+    let is_short = keyspace.is_short(&request);
+    let read = move || Listing::new(keyspace.range(&request)?, header, encoding);
+    let listing = if is_short {
+        read()?
     } else {
-        call.aside(move || reply(keyspace.range(&request)?, header, encoding))
-            .await?
+        Box::pin(call.aside(read)).await??
+    };
+    if listing.rest.is_drained() {
+        let Listing { first, rest, .. } = listing;
+        drop(rest);
+        let _keys = call
+            .account()
+            .charge(first.kvs.len().saturating_sub(1) * KEY_BYTES);
+        return Ok(call.respond(&first).await);
     }
+    let held = (
+        call.pin_state(),
+        call.account()
+            .charge(listing.rest.own_bytes() + listing.first.kvs.len() * KEY_BYTES),
+    );
+    let pieces = stream::unfold((listing, held), async |(mut listing, held)| {
+        // Other calls get their turn between two pieces.
+        tokio::task::yield_now().await;
+        let piece = listing.next(&held.1.account).await?;
+        Some((Ok(piece), (listing, held)))
+    });
+    Ok(Reply::Pieces(pieces.boxed()))
 }
 
-fn reply(mut found: Found, header: ResponseHeader, encoding: Encoding) -> Result<Reply, Failure> {
-    let mut first = RangeResponse {
-        header: Some(header),
-        kvs: piece(&mut found),
-        more: found.more,
-        count: found.count,
-    };
-    if found.is_drained() {
-        return Ok(encoding.whole(&first));
-    }
-    let rest = found.clone();
-    let pieces = std::iter::from_fn(move || Some(piece(&mut found)).filter(|kvs| !kvs.is_empty()));
-    let pieces: Box<dyn Iterator<Item = Bytes> + Send> = match encoding {
-        // Messages that follow each other are one message with the keys of all.
-        Encoding::Grpc => {
-            let length = first.encoded_len() + rest.map(|kv| of_keys(vec![kv]).encoded_len()).sum::<usize>();
-            if length > MAX_MESSAGE_BYTES {
+struct Listing {
+    /// The response with the keys of the first piece. Its header is taken when that is sent.
+    first: RangeResponse,
+    rest: Found,
+    encoding: Encoding,
+    /// In gRPC, the bytes of `rest`.
+    rest_bytes: usize,
+}
+
+impl Listing {
+    fn new(mut rest: Found, header: ResponseHeader, encoding: Encoding) -> Result<Listing, Failure> {
+        let first = RangeResponse {
+            header: Some(header),
+            kvs: piece(&mut rest),
+            more: rest.more,
+            count: rest.count,
+        };
+        let mut rest_bytes = 0;
+        if encoding == Encoding::Grpc && !rest.is_drained() {
+            rest_bytes = rest.clone().map(|kv| of_keys(vec![kv]).encoded_len()).sum();
+            if first.encoded_len() + rest_bytes > MAX_MESSAGE_BYTES {
                 let text = "the answer would have more than 2 GiB; ask with a limit";
                 return Err(Failure::new(Code::ResourceExhausted, text));
             }
-            let head = [&berth_grpc::prefix(length)[..], &first.encode_to_vec()].concat();
-            let pieces = pieces.map(|kvs| of_keys(kvs).encode_to_vec());
-            Box::new(std::iter::once(head).chain(pieces).map(Bytes::from))
         }
-        Encoding::Json => {
-            let kvs = std::mem::take(&mut first.kvs);
-            let header = json::to_string(&first.header.take());
-            let head = format!(r#"{{"header":{header},"kvs":[{}"#, documents(&kvs));
+        Ok(Listing {
+            first,
+            rest,
+            encoding,
+            rest_bytes,
+        })
+    }
+
+    async fn next(&mut self, account: &Arc<Account>) -> Option<Bytes> {
+        let part = match self.first.header.take() {
+            None if self.rest.is_drained() => return None,
+            None => of_keys(piece(&mut self.rest)),
+            header => RangeResponse {
+                header,
+                kvs: std::mem::take(&mut self.first.kvs),
+                ..self.first
+            },
+        };
+        let bytes = part
+            .kvs
+            .iter()
+            .map(|kv| kv.key.len() + kv.value.len() + NUMBERS_BYTES)
+            .sum();
+        let reservation = account.reserve(self.encoding.estimate(bytes)).await;
+        Some(reservation.attach(self.encode(&part)))
+    }
+
+    fn encode(&self, part: &RangeResponse) -> Vec<u8> {
+        let mut text = match (self.encoding, &part.header) {
+            // Messages that follow each other are one message with the keys of all.
+            (Encoding::Grpc, None) => return part.encode_to_vec(),
+            (Encoding::Grpc, Some(_)) => {
+                return [
+                    &berth_grpc::prefix(part.encoded_len() + self.rest_bytes)[..],
+                    &part.encode_to_vec(),
+                ]
+                .concat();
+            }
+            (Encoding::Json, None) => ",".to_owned(),
+            (Encoding::Json, Some(header)) => format!(r#"{{"header":{},"kvs":["#, json::to_string(header)),
+        };
+        text += &documents(&part.kvs);
+        if self.rest.is_drained() {
             // There is always a count behind the keys.
-            let tail = format!("],{}", &json::to_string(&first)[1..]);
-            let pieces = pieces.map(|kvs| format!(",{}", documents(&kvs)));
-            Box::new(std::iter::once(head).chain(pieces).chain([tail]).map(Bytes::from))
+            text = text + "]," + &json::to_string(&self.first)[1..];
         }
-    };
-    // Other calls get their turn between two pieces.
-    let in_turns = stream::iter(pieces).then(async |piece| {
-        tokio::task::yield_now().await;
-        Ok(piece)
-    });
-    Ok(Reply::Pieces(in_turns.boxed()))
+        text.into()
+    }
 }
 
 fn piece(found: &mut Found) -> Vec<KeyValue> {

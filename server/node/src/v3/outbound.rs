@@ -23,12 +23,22 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
+    /// About the length of a message that has so many bytes as a protocol buffer.
+    pub(super) fn estimate(self, bytes: usize) -> usize {
+        match self {
+            Encoding::Grpc => bytes,
+            Encoding::Json => bytes.saturating_add(bytes / 2),
+        }
+    }
+
     /// The only answer of a call.
-    pub(super) fn whole(self, message: &impl Wire) -> Reply {
-        Reply::Whole(match self {
-            Encoding::Grpc => berth_grpc::framed(message),
-            Encoding::Json => json::to_string(message).into(),
-        })
+    pub(super) fn whole(self, message: &impl Wire) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Encoding::Grpc => berth_grpc::append(message, &mut out),
+            Encoding::Json => out = json::to_string(message).into(),
+        }
+        out
     }
 
     /// Adds one of the answers of a stream.

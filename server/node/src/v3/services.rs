@@ -5,11 +5,19 @@ use super::failure::Failure;
 use super::inbound::{Inbound, Wire};
 use super::outbound::Reply;
 use super::{concurrency, kv, lease, listing, maintenance, members, snapshot, users, watch};
+use crate::budget::{Account, Charge, Reservation};
 use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::v3_shared::CallCounts;
+use berth_grpc::Code;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
+
+/// The service whose calls wait for no other call.
+pub(super) const KV: &str = "etcdserverpb.KV";
+
+/// What an open call is charged, with a short response.
+const CALL_BYTES: usize = 5 << 10;
 
 struct Method {
     service: &'static str,
@@ -41,7 +49,7 @@ macro_rules! methods {
 methods! {
     "etcdserverpb.KV" {
         "Range" ["kv/range"] long listing::range,
-        "Put" ["kv/put"] unary kv::put,
+        "Put" ["kv/put"] long kv::put,
         "Txn" ["kv/txn"] long kv::txn,
         "DeleteRange" ["kv/deleterange"] long kv::delete,
         "Compact" ["kv/compaction"] unary kv::compact,
@@ -61,7 +69,7 @@ methods! {
     "v3electionpb.Election" {
         "Campaign" ["election/campaign"] unary concurrency::campaign,
         "Proclaim" ["election/proclaim"] unary concurrency::proclaim,
-        "Leader" ["election/leader"] unary concurrency::leader,
+        "Leader" ["election/leader"] long concurrency::leader,
         "Observe" ["election/observe"] stream concurrency::observe,
         "Resign" ["election/resign"] unary concurrency::resign,
     }
@@ -114,7 +122,8 @@ async fn with_request<Q: Wire, A, F: Future<Output = Result<A, Failure>>>(
     inbound: Inbound,
     handler: impl FnOnce(Call, Q) -> F,
 ) -> Result<A, Failure> {
-    let (request, _reserved) = inbound.only(&call.app.handle).await?;
+    let (request, upload) = inbound.only(&call).await?;
+    *call.upload() = Some(upload);
     handler(call, request).await
 }
 
@@ -123,8 +132,23 @@ async fn unary<Q: Wire, A: Wire, F: Future<Output = Result<A, Failure>>>(
     inbound: Inbound,
     handler: impl FnOnce(Call, Q) -> F,
 ) -> Result<Reply, Failure> {
-    let encoding = call.encoding;
-    Ok(encoding.whole(&with_request(call, inbound, handler).await?))
+    let (encoding, charge) = (call.encoding, call.account().charge(0));
+    let most = call.shared().budget.shares.max_response / 2;
+    let (request, mut upload) = inbound.only(&call).await?;
+    // It may wait for a lock.
+    upload.leave_pools();
+    let response = handler(call, request).await?;
+    if encoding.estimate(response.encoded_len()) > most {
+        return Err(Failure::new(
+            Code::ResourceExhausted,
+            "the response would not fit into the memory",
+        ));
+    }
+
+    // The message shares nothing with the state, so waiting for room would hold as much.
+    Ok(Reply::Whole(
+        Reservation::Charged(charge).attach(encoding.whole(&response)),
+    ))
 }
 
 /// A call from its beginning to the end of its answer, which it counts when it is dropped.
@@ -132,29 +156,37 @@ async fn unary<Q: Wire, A: Wire, F: Future<Output = Result<A, Failure>>>(
 pub(super) struct Running {
     shared: Arc<Shared>,
     method: usize,
+    pub(super) charge: Charge,
     /// What it ended with; "cancelled" until it has.
     pub(super) code: i32,
 }
 
 impl Running {
     /// The call of `/SERVICE/METHOD`.
-    pub(super) fn by_name(path: &str, shared: &Arc<Shared>) -> Option<Running> {
+    pub(super) fn by_name(path: &str, shared: &Arc<Shared>, account: &Arc<Account>) -> Option<Running> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        Running::begin(shared, |method| method.name == name && method.service == service)
+        Running::begin(shared, account, |method| {
+            method.name == name && method.service == service
+        })
     }
 
     /// The call of a path below `/v3/`.
-    pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>) -> Option<Running> {
-        Running::begin(shared, |method| {
+    pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>, account: &Arc<Account>) -> Option<Running> {
+        Running::begin(shared, account, |method| {
             method.paths.iter().any(|known| known.as_bytes() == path)
         })
     }
 
-    fn begin(shared: &Arc<Shared>, is_meant: impl Fn(&Method) -> bool) -> Option<Running> {
+    fn begin(
+        shared: &Arc<Shared>,
+        account: &Arc<Account>,
+        is_meant: impl Fn(&Method) -> bool,
+    ) -> Option<Running> {
         let running = Running {
             method: METHODS.iter().position(is_meant)?,
+            charge: account.charge(CALL_BYTES),
             shared: Arc::clone(shared),
-            code: berth_grpc::Code::Cancelled as i32,
+            code: Code::Cancelled as i32,
         };
         Metrics::add(&running.counts().started, 1);
         Some(running)

@@ -37,9 +37,10 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, Failure> {
     let revision = published.view.v3().revision();
     tracing::info!(revision, "a snapshot in etcd's format is taken");
     let (header, encoding) = (call.header_at(revision), call.encoding);
+    let state = call.pin_state();
     let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
     tokio::task::spawn_blocking(move || {
-        let _permit = permit;
+        let _held = (permit, state);
         let written = write(&published.view, |blob, remaining_bytes| {
             let piece = SnapshotResponse {
                 header: Some(header.clone()),

@@ -1,41 +1,104 @@
-//! Tokens: a user's name, and a MAC of it whose key is the hash of the user's password.
+//! Tokens: a user's name, and a MAC of it. Its key is the hash of the user's password together with a secret of the members.
 //!
-//! That hash has a random salt and never leaves the store. So a token is good on every member and after every restart, until the
-//! password changes, and no member has to remember it.
+//! So a token is good on every member and after every restart, until the password changes, and no member has to remember it.
+//! Snapshots and backups have the hash, but not the secret.
 
+use super::call::Call;
+use super::failure::Failure;
+use crate::handle::Handle;
+use crate::requests::Published;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use berth_store::{Auth, NO_PASSWORD, User};
-use ring::hmac;
+use berth_etcd3::Error;
+use berth_store::{
+    Auth, Caller, Kind, LIMITS_LEVEL, NO_PASSWORD, TokenKey, User, V3_LEVEL, V3Command, V3Write, View,
+};
+use ring::{hmac, rand};
 
-/// The token of a user who has proved its password.
-pub(super) fn issue(user: &User, cluster: u64) -> String {
-    let (key, text) = signed(user, cluster);
-    format!(
-        "{}.{}",
-        BASE64.encode(&user.name),
-        BASE64.encode(hmac::sign(&key, &text))
-    )
+fn new_secret() -> Option<V3Write> {
+    Some(V3Write::SetTokenKey(TokenKey(
+        rand::generate(&rand::SystemRandom::new()).ok()?.expose(),
+    )))
 }
 
-/// The user whose token this is.
-pub(super) fn owner<'a>(token: &[u8], users: &'a Auth, cluster: u64) -> Option<&'a User> {
-    let (name, mac) = str::from_utf8(token).ok()?.split_once('.')?;
-    let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
-    let (key, text) = signed(user, cluster);
-    // Everybody knows the hash of a user without a password.
-    let is_right = user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
-    is_right.then_some(user)
+/// The leader does not wait for a login: after a restart it may not know the versions of all members, and would accept the hash alone.
+pub(super) async fn create_secret_if_due(handle: &Handle) {
+    let is_due = {
+        let Published {
+            view, status, level, ..
+        } = &*handle.published();
+        let is_needed = view.auth().is_enabled() && view.token_key().is_none() && *level >= V3_LEVEL;
+        is_needed
+            && status.leader == status.id
+            && handle.cluster.without_level(LIMITS_LEVEL, *level).is_none()
+    };
+    if is_due && let Some(write) = new_secret() {
+        // It is due again if this fails.
+        drop(
+            handle
+                .propose(Kind::V3(V3Command {
+                    caller: Caller::Cluster,
+                    write,
+                }))
+                .await,
+        );
+    }
 }
 
-fn signed(user: &User, cluster: u64) -> (hmac::Key, Vec<u8>) {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, user.hash.as_bytes());
-    (key, [&cluster.to_be_bytes(), user.name.as_bytes()].concat())
+pub(super) struct Signer {
+    cluster: u64,
+    /// None while a member may be of an earlier version, which signs with the hash alone.
+    secret: Option<TokenKey>,
+}
+
+impl Signer {
+    /// None if no token can be valid: all members know of secrets, and no login has made one yet.
+    pub(super) fn of(call: &Call, view: &View) -> Option<Signer> {
+        let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
+        (secret.is_some() || !call.all_know(LIMITS_LEVEL)).then_some(Signer { cluster, secret })
+    }
+
+    /// The same for a login, which makes the secret if it is due.
+    pub(super) async fn for_login(call: &Call) -> Result<Signer, Failure> {
+        let current = || Signer::of(call, &call.app.handle.published().view);
+        if current().is_none() {
+            call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?)
+                .await?;
+        }
+        Ok(current().ok_or(Error::Timeout)?)
+    }
+
+    /// The token of a user who has proved its password.
+    pub(super) fn issue(&self, user: &User) -> String {
+        let (key, text) = self.signed(user);
+        format!(
+            "{}.{}",
+            BASE64.encode(&user.name),
+            BASE64.encode(hmac::sign(&key, &text))
+        )
+    }
+
+    /// The user whose token this is.
+    pub(super) fn owner<'a>(&self, token: &[u8], users: &'a Auth) -> Option<&'a User> {
+        let (name, mac) = str::from_utf8(token).ok()?.split_once('.')?;
+        let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
+        let (key, text) = self.signed(user);
+        // Everybody knows the hash of a user without a password.
+        let is_right =
+            user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
+        is_right.then_some(user)
+    }
+
+    fn signed(&self, user: &User) -> (hmac::Key, Vec<u8>) {
+        let secret = self.secret.as_ref().map_or(&[][..], |secret| &secret.0);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &[secret, user.hash.as_bytes()].concat());
+        (key, [&self.cluster.to_be_bytes(), user.name.as_bytes()].concat())
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{issue, owner};
+    use super::{Signer, TokenKey};
     use berth_store::{NO_PASSWORD, Store, UserChange};
 
     #[test]
@@ -45,12 +108,26 @@ mod tests {
             let (name, hash) = (name.to_owned(), hash.to_owned());
             store.change_users(&UserChange::AddUser { name, hash }).unwrap();
         }
-        let token = |name| issue(store.auth().user(name).unwrap(), 7);
+        let signer = |cluster| Signer {
+            cluster,
+            secret: Some(TokenKey([1; 32])),
+        };
+        let token = |name| signer(7).issue(store.auth().user(name).unwrap());
         let (ann, bob, cert) = (token("ann"), token("bob"), token("cert"));
-        let is_good =
-            |store: &Store, token: &str, cluster| owner(token.as_bytes(), store.auth(), cluster).is_some();
+        let is_good = |store: &Store, token: &str, cluster| {
+            signer(cluster).owner(token.as_bytes(), store.auth()).is_some()
+        };
         assert!(is_good(&store, &ann, 7));
         assert!(!is_good(&store, &ann, 8));
+        let by_hash = Signer {
+            cluster: 7,
+            secret: None,
+        };
+        assert!(!is_good(
+            &store,
+            &by_hash.issue(store.auth().user("ann").unwrap()),
+            7
+        ));
         assert!(!is_good(&store, &format!("{}{}", &bob[..4], &ann[4..]), 7));
         assert!(!is_good(&store, &cert, 7));
         let (name, hash) = ("ann".to_owned(), "$2b$b".to_owned());

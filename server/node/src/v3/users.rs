@@ -31,7 +31,7 @@ pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<Aut
     let user = user.filter(|_| is_right).ok_or(Error::AuthFailed)?;
     Ok(AuthenticateResponse {
         header: call.header(),
-        token: token::issue(&user, call.app.handle.identity.cluster),
+        token: token::Signer::for_login(&call).await?.issue(&user),
     })
 }
 

@@ -5,11 +5,13 @@ use super::call::Call;
 use super::failure::Failure;
 use super::inbound::Inbound;
 use super::outbound::{Encoding, Reply};
+use crate::budget::Charge;
 use crate::metrics::Metrics;
 use crate::v3_shared::Bell;
 use berth_etcd3::watch::{Filter, WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Error, Message as _};
-use berth_mvcc::{Batch, EventEncoder, Interest, Keyspace, Overtaken, WatchSlot};
+use berth_grpc::Code;
+use berth_mvcc::{Batch, Change, EventEncoder, Interest, Keyspace, Overtaken, WatchSlot};
 use berth_store::{Access, Caller, Rights};
 use bytes::Bytes;
 use futures_util::stream;
@@ -21,17 +23,27 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 /// The id of an answer that is about no watch, or about all.
 const NO_WATCH: i64 = -1;
 
-/// The watches of a member. Another one is refused; each costs some hundred bytes.
+/// The watches of a member. Another one is refused.
 const MAX_WATCHES: usize = 1_000_000;
+
+/// The same for different ranges that are no prefix: the event loop compares each change with each of them.
+const MAX_RANGES: usize = 4_096;
+
+/// What a watch is charged beside its keys. Ranges overlap at will, and each may queue the same changes.
+const WATCH_BYTES: usize = 1 << 10;
+const QUEUE_BYTES: usize = 16 << 10;
 
 /// What the events of one answer count at most, unless one revision has more. Python's and Java's gRPC refuse more than 4 MiB.
 const ANSWER_BYTES: u64 = 1 << 20;
 
-/// Bytes of answers that are encoded ahead of the connection, unless one answer has more.
-const PIECE_BYTES: usize = 256 << 10;
+/// What the events count that are taken and encoded ahead of the connection, unless one answer has more.
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// Watches that take their changes in one turn. The event loop may be waiting meanwhile.
 const WATCHES_AT_A_TIME: usize = 256;
+
+/// A turn also ends when watches that are behind have read the history for this long.
+const MAX_SCAN_TIME: Duration = Duration::from_millis(2);
 
 /// The runtime's timers count in milliseconds.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
@@ -44,6 +56,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
     let watches = WatchStream {
         call: Arc::clone(&call),
         inbound: Some(inbound),
+        buffer: call.account().charge(0),
         bell: Arc::default(),
         open: BTreeMap::new(),
         next_id: 0,
@@ -61,6 +74,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
 
 struct Watch {
     slot: WatchSlot,
+    _charge: Charge,
     interest: Interest,
     caller: Caller,
     with_previous: bool,
@@ -83,10 +97,47 @@ enum Answer {
     },
 }
 
+impl Answer {
+    /// About its length, or more.
+    fn bytes(&self, encoding: Encoding) -> usize {
+        encoding.estimate(match self {
+            Answer::News(news) => news.encoded_len(),
+            Answer::Events { batch, .. } if batch.bytes <= ANSWER_BYTES => {
+                usize::try_from(batch.bytes).unwrap_or(0)
+            }
+            Answer::Events {
+                batch, with_previous, ..
+            } => {
+                let versions = batch.changes.iter().flat_map(|change| {
+                    change
+                        .previous
+                        .iter()
+                        .filter(|_| *with_previous)
+                        .chain([&change.version])
+                });
+                // In JSON each becomes a message first.
+                let overhead = if encoding == Encoding::Json { 256 } else { 8 };
+                versions.map(|version| version.message_len() + overhead).sum()
+            }
+        })
+    }
+
+    /// Its part of the list of changes, which the watches of a span share.
+    fn own_bytes(&self) -> usize {
+        match self {
+            Answer::News(_) => 0,
+            Answer::Events { batch, .. } => {
+                batch.changes.len() * size_of::<Change>() / Arc::strong_count(&batch.changes)
+            }
+        }
+    }
+}
+
 struct WatchStream {
     call: Arc<Call>,
     /// None when the client has sent all; its watches go on.
     inbound: Option<Inbound>,
+    buffer: Charge,
     bell: Arc<Bell>,
     open: BTreeMap<i64, Watch>,
     next_id: i64,
@@ -107,7 +158,7 @@ impl WatchStream {
         while self.answers.is_empty() {
             let request = async {
                 match &mut self.inbound {
-                    Some(inbound) => inbound.next::<WatchRequest>().await,
+                    Some(inbound) => inbound.next::<WatchRequest>(&mut self.buffer).await,
                     None => std::future::pending().await,
                 }
             };
@@ -125,18 +176,29 @@ impl WatchStream {
             }
             self.gather();
         }
+        let account = self.call.account();
+        let bytes = self
+            .answers
+            .iter()
+            .map(|answer| answer.bytes(self.call.encoding))
+            .sum();
+        let reservation = match account.try_reserve(bytes) {
+            Some(reservation) => reservation,
+            None => {
+                let _lists = account.charge(self.answers.iter().map(Answer::own_bytes).sum());
+                account.reserve(bytes).await
+            }
+        };
         let mut piece = Vec::new();
-        while piece.len() < PIECE_BYTES
-            && let Some(answer) = self.answers.pop_front()
-        {
+        while let Some(answer) = self.answers.pop_front() {
             let is_first = piece.is_empty();
             self.encode(answer, &mut piece);
             if is_first {
                 // The other watches mostly have as much; growing would copy the piece again and again.
-                piece.reserve((piece.len() * self.answers.len()).min(PIECE_BYTES));
+                piece.reserve((piece.len() * self.answers.len()).min(bytes));
             }
         }
-        Ok(piece.into())
+        Ok(reservation.attach(piece))
     }
 
     async fn take(&mut self, request: Option<WatchRequest>) {
@@ -194,12 +256,17 @@ impl WatchStream {
         };
         let slot = {
             let mut watches = self.call.shared().v3.watches();
-            if watches.count() >= MAX_WATCHES {
+            if watches.count() >= MAX_WATCHES || interest.is_range() && watches.range_count() >= MAX_RANGES {
                 return Err(reason(&Error::TooManyRequests.into()));
             }
             watches.open(interest.clone(), (Arc::clone(&self.bell), id))
         };
+        let queue_bytes = if interest.is_range() { QUEUE_BYTES } else { 0 };
         let watch = Watch {
+            _charge: self
+                .call
+                .account()
+                .charge(WATCH_BYTES + queue_bytes + interest.key.len() + interest.end.len()),
             slot,
             interest,
             caller,
@@ -281,13 +348,23 @@ impl WatchStream {
         let shared = Arc::clone(self.call.shared());
         let mut watches = shared.v3.watches();
         self.ready.extend(self.bell.take());
+        let (mut bytes, mut scanning_since) = (0, None::<Instant>);
         for _ in 0..self.ready.len().min(WATCHES_AT_A_TIME) {
+            if bytes >= PIECE_BYTES || scanning_since.is_some_and(|since| since.elapsed() > MAX_SCAN_TIME) {
+                break;
+            }
             let Some(id) = self.ready.pop_front() else { break };
             let Some(slot) = self.open.get(&id).map(|watch| watch.slot) else {
                 continue;
             };
             match watches.take(slot, ANSWER_BYTES) {
-                Ok(batch) => self.deliver(id, batch),
+                Ok(batch) => {
+                    bytes += batch.bytes;
+                    if batch.audience == 0 {
+                        scanning_since.get_or_insert_with(Instant::now);
+                    }
+                    self.deliver(id, batch);
+                }
                 Err(Overtaken(compacted)) => {
                     watches.close(slot);
                     self.open.remove(&id);
@@ -300,6 +377,7 @@ impl WatchStream {
         }
         let revision = watches.keyspace().revision();
         drop(watches);
+        self.refuse_oversized();
         if self.ready.is_empty() && std::mem::take(&mut self.wants_progress) {
             // The client of a watch that begins in the future would go on from too early.
             if self
@@ -311,6 +389,18 @@ impl WatchStream {
             }
         }
         self.check_rights();
+    }
+
+    /// Ends a watch whose next revision does not fit into a response. It is the last answer, since it fills a piece.
+    fn refuse_oversized(&mut self) {
+        let most = self.call.shared().budget.shares.max_response;
+        if let Some(last @ &Answer::Events { id, .. }) = self.answers.back()
+            && last.bytes(self.call.encoding) > most
+        {
+            self.answers.pop_back();
+            let text = format!("the events of one revision have more than {} MiB", most >> 20);
+            self.cancel(id, reason(&Failure::new(Code::ResourceExhausted, text)));
+        }
     }
 
     fn deliver(&mut self, id: i64, batch: Batch) {

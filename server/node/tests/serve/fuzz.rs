@@ -265,3 +265,61 @@ fn heads_of_any_bytes_harm_nobody() {
     assert!(statuses.get(&Some(400)).is_some_and(|times| *times > HEADS / 20));
     assert_eq!(server.ask("PUT", "/v2/keys/after", "value=1").status, 201);
 }
+
+#[test]
+fn fuzz_the_json_gateway_responds_to_any_document_with_json() {
+    let methods = "kv/put kv/range kv/txn kv/txn kv/deleterange kv/compaction lease/grant lease/revoke lease/timetolive lease/keepalive \
+                   watch election/campaign election/proclaim election/observe lock/unlock auth/role/grant maintenance/hashkv maintenance/alarm";
+    let methods: Vec<&str> = methods.split(' ').collect();
+    let words: &[&[u8]] = &[
+        b"null",
+        b"-1",
+        b"9223372036854775807",
+        b"-9223372036854775808",
+        b"1e999",
+        b"[[",
+        b"{}",
+        b"\\ud800",
+        b"true",
+        b"AA==",
+    ];
+    let (server, mut mutator) = (
+        Server::start(),
+        Mutator::new("v3-json", Vec::new(), words, 4 << 10),
+    );
+    let mut statuses = BTreeMap::<u16, u64>::new();
+    for round in 0..rounds(2_000) {
+        // Half of the inputs are valid JSON, or few would reach a handler.
+        let is_wanted = |input: &Vec<u8>| {
+            round % 2 == 0
+                || serde_json::Deserializer::from_slice(input)
+                    .into_iter::<serde_json::Value>()
+                    .all(|value| value.is_ok())
+        };
+        let input = std::iter::repeat_with(|| mutator.next()).find(is_wanted).unwrap();
+        let _naming = Naming { round, input: &input };
+        let method = mutator.noise.pick(&methods);
+        let head = format!(
+            "POST /v3/{method} HTTP/1.0\r\nGrpc-Timeout: 10m\r\nContent-Length: {}\r\n\r\n",
+            input.len()
+        );
+        let (mut socket, mut response) = (TcpStream::connect(server.address()).unwrap(), String::new());
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.write_all(&[head.as_bytes(), &input].concat()).unwrap();
+        socket.read_to_string(&mut response).unwrap();
+        let (head, body) = response
+            .split_once("\r\n\r\n")
+            .unwrap_or_else(|| panic!("{method}: no response"));
+        assert!(
+            body.lines()
+                .all(|line| serde_json::from_str::<serde_json::Value>(line).is_ok()),
+            "{method}: {body}"
+        );
+        *statuses.entry(head[9..12].parse().unwrap()).or_default() += 1;
+    }
+    assert!(
+        statuses.contains_key(&200) && statuses.contains_key(&400),
+        "{statuses:?}"
+    );
+    assert_eq!(server.ask("POST", "/v3/kv/put", r#"{"key":"YQ=="}"#).status, 200);
+}

@@ -40,12 +40,13 @@ async fn length(answer: ResponseFuture) -> usize {
 
 #[test]
 fn the_connection_that_has_stood_still_longest_makes_room() {
-    let server = Server::start();
+    let server = Server::with(|config| config.clients.memory = 256 << 20);
     let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(350_000));
     assert_eq!(server.ask("POST", "/v3/kv/put", &put).status, 200);
     runtime().block_on(async {
-        // Each has more than half of what may wait.
+        // Each gets three responses, and five connections fill what may wait.
         let (_unread, first) = ask(&server, 70).await;
+        let _others = futures_util::future::join_all([70; 4].map(|calls| ask(&server, calls))).await;
         let begun = tokio::time::Instant::now();
         while server
             .ask("GET", "/metrics", "")

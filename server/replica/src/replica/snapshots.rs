@@ -11,6 +11,16 @@ use raft::Storage as _;
 use raft::eraftpb::{Message, MessageType};
 
 impl Replica {
+    /// The bytes of all entries that were applied since the start.
+    pub fn applied_bytes(&self) -> u64 {
+        self.snapshots.total_bytes
+    }
+
+    /// The part of them that came while the present snapshot is being written. The log cannot shrink meanwhile.
+    pub fn snapshot_backlog(&self) -> u64 {
+        self.snapshots.backlog()
+    }
+
     pub(super) fn snapshot(&mut self, message: Message, store: Box<Store>) {
         let refusal = self.consensus.check(&message).err();
         if refusal.is_some() || message.get_msg_type() != MessageType::MsgSnapshot {

@@ -92,7 +92,12 @@ impl Replica {
                     self.released.append(&mut self.leases.ended());
                 }
             }
-            V3Write::Txn(_) | V3Write::Compact(_) | V3Write::HoldLearner(_) | V3Write::Users(_) => {}
+            V3Write::Txn(_)
+            | V3Write::LimitedTxn { .. }
+            | V3Write::SetTokenKey(_)
+            | V3Write::Compact(_)
+            | V3Write::HoldLearner(_)
+            | V3Write::Users(_) => {}
         }
     }
 

@@ -7,6 +7,7 @@ use berth_etcd3::auth::{Permission, PermissionType};
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 use berth_mvcc::{Keyspace, Span};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// Who sends a request of the v3 API, as the member that took it found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,6 +132,15 @@ impl Rights<'_> {
         if self.0.is_none() {
             return Ok(());
         }
+        // Each lease once: it may have many keys.
+        let mut leases = BTreeSet::new();
+        self.check_keys(txn, &mut leases)?;
+        leases
+            .into_iter()
+            .try_for_each(|id| self.check_lease(id, keyspace))
+    }
+
+    fn check_keys(&self, txn: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<(), Error> {
         for compare in &txn.compare {
             self.check(Span::new(&compare.key, &compare.range_end), Access::Read)?;
         }
@@ -148,11 +158,11 @@ impl Rights<'_> {
             .try_for_each(|operation| match operation {
                 Operation::Range(range) => self.check(Span::new(&range.key, &range.range_end), Access::Read),
                 Operation::Put(put) => {
-                    write(Span::new(&put.key, b""), put.prev_kv)?;
-                    self.check_lease(put.lease, keyspace)
+                    leases.insert(put.lease);
+                    write(Span::new(&put.key, b""), put.prev_kv)
                 }
                 Operation::Delete(delete) => write(Span::new(&delete.key, &delete.range_end), delete.prev_kv),
-                Operation::Txn(nested) => self.check_txn(nested, keyspace),
+                Operation::Txn(nested) => self.check_keys(nested, leases),
             })
     }
 }

@@ -1,6 +1,6 @@
 //! The bytes of v3's commands in the log. A transaction stands there as its protocol buffer.
 
-use super::{V3Command, V3Write};
+use super::{TokenKey, V3Command, V3Write};
 use crate::auth::{Caller, UserChange};
 use crate::codec::{CodecError, Reader, Writer};
 use berth_etcd3::Message;
@@ -27,6 +27,8 @@ const GRANT_PERMISSION: u8 = 14;
 const REVOKE_PERMISSION: u8 = 15;
 const ENABLE: u8 = 16;
 const DISABLE: u8 = 17;
+const LIMITED_TXN: u8 = 18;
+const SET_TOKEN_KEY: u8 = 19;
 
 pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
     match &command.caller {
@@ -43,6 +45,20 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
             out.byte(TXN);
             out.number(txn.encoded_len() as u64);
             txn.encode_raw(out.buffer());
+        }
+        V3Write::LimitedTxn {
+            txn,
+            max_steps,
+            quota,
+        } => {
+            out.byte(LIMITED_TXN);
+            out.bytes(&txn.encode_to_vec());
+            out.number(*max_steps);
+            out.number(*quota);
+        }
+        V3Write::SetTokenKey(key) => {
+            out.byte(SET_TOKEN_KEY);
+            out.bytes(&key.0);
         }
         V3Write::Compact(revision) => numbers(out, COMPACT, &[*revision]),
         V3Write::Grant { id, ttl } => numbers(out, GRANT, &[*id, *ttl]),
@@ -105,6 +121,12 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
     };
     let write = match from.byte()? {
         TXN => V3Write::Txn(message(from)?),
+        LIMITED_TXN => V3Write::LimitedTxn {
+            txn: message(from)?,
+            max_steps: from.number()?,
+            quota: from.number()?,
+        },
+        SET_TOKEN_KEY => V3Write::SetTokenKey(token_key(from)?),
         COMPACT => V3Write::Compact(from.signed()?),
         GRANT => V3Write::Grant {
             id: from.signed()?,
@@ -153,4 +175,11 @@ fn read_users(from: &mut Reader<'_>, tag: u8) -> Result<UserChange, CodecError> 
 
 pub(super) fn message<M: Message + Default>(from: &mut Reader<'_>) -> Result<M, CodecError> {
     M::decode(from.bytes()?).map_err(|_| CodecError::Message)
+}
+
+pub(super) fn token_key(from: &mut Reader<'_>) -> Result<TokenKey, CodecError> {
+    from.bytes()?
+        .try_into()
+        .map(TokenKey)
+        .map_err(|_| CodecError::Message)
 }

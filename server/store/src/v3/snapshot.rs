@@ -1,6 +1,7 @@
-//! What v3 adds to a snapshot: a header, the permissions of roles, the held learners, the leases, the versions of keys.
+//! What v3 adds to a snapshot: a header, the permissions of roles, the held learners, the key for tokens, the leases, the
+//! versions of keys.
 
-use super::codec::message;
+use super::codec::{message, token_key};
 use crate::apply::Store;
 use crate::codec::Reader;
 use crate::snapshot::{RecordStream, SnapshotError};
@@ -14,10 +15,11 @@ const TAG_PERMISSIONS: u8 = 11;
 const TAG_LEARNER: u8 = 12;
 const TAG_LEASE: u8 = 13;
 const TAG_VERSION: u8 = 14;
+const TAG_TOKEN_KEY: u8 = 15;
 
 /// Whether a record is one of these.
 pub(crate) fn is_record(tag: u8) -> bool {
-    (TAG_HEADER..=TAG_VERSION).contains(&tag)
+    (TAG_HEADER..=TAG_TOKEN_KEY).contains(&tag)
 }
 
 /// How far the writing has come.
@@ -53,6 +55,9 @@ impl Records {
                 }
                 for id in &store.v3.held_learners {
                     records.write(TAG_LEARNER, |out| out.number(*id));
+                }
+                if let Some(key) = &store.v3.token_key {
+                    records.write(TAG_TOKEN_KEY, |out| out.bytes(&key.0));
                 }
                 Some(Records::LeasesAfter(None))
             }
@@ -112,6 +117,7 @@ impl Restoring {
                     return Err(SnapshotError::Auth);
                 }
             }
+            (TAG_TOKEN_KEY, Some(_)) => store.v3.token_key = Some(token_key(from)?),
             (TAG_LEARNER, Some(_)) => drop(store.v3.held_learners.insert(from.number()?)),
             (TAG_LEASE, Some((builder, _))) => {
                 builder.lease(from.signed()?, from.signed()?, Some(from.number()?))?

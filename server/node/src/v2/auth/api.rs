@@ -178,7 +178,7 @@ fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, Refused> {
 }
 
 async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
-    let requested = documents::user_request(&body(app, request).await?)?;
+    let requested = documents::user_request(&body(request).await?)?;
     if requested.user != name {
         return Err(Refused::AuthDocument(
             "User JSON name does not match the name in the URL",
@@ -238,7 +238,7 @@ async fn role(app: &App, name: String, request: Request) -> Result<Reply, Refuse
 }
 
 async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
-    let requested = documents::role_request(&body(app, request).await?)?;
+    let requested = documents::role_request(&body(request).await?)?;
     if requested.role != name {
         return Err(Refused::AuthDocument(
             "Role JSON name does not match the name in the URL",
@@ -289,11 +289,7 @@ async fn carry_out(app: &App, change: AuthChange) -> Result<Reply, Refused> {
 }
 
 /// The body of a request, whatever it is said to be.
-async fn body(app: &App, request: Request) -> Result<Bytes, Refused> {
-    let _reserved = app
-        .handle
-        .reserve(MAX_DOCUMENT_BYTES)
-        .map_err(|refusal| Refused::Failed(refusal.into()))?;
+async fn body(request: Request) -> Result<Bytes, Refused> {
     let read = axum::body::to_bytes(request.into_body(), MAX_DOCUMENT_BYTES);
     match tokio::time::timeout(DOCUMENT_TIME, read).await {
         Ok(Ok(body)) => Ok(body),

@@ -241,7 +241,7 @@ impl<'a> Queue<'a> {
         };
         let put = Put::file(self.directory.clone(), value.clone()).with_ttl(waiting(request.ttl));
         let handle = self.handle.clone();
-        let taken = tokio::spawn(async move {
+        let taken = self.handle.shared.budget.detach(value.len(), async move {
             let reply = handle.propose(Kind::CreateInOrder(put)).await?;
             let applied = reply.outcome?;
             let key = applied.event().map(|event| event.node.key.clone());
@@ -251,10 +251,7 @@ impl<'a> Queue<'a> {
             }))
         });
         // A create in order that worked has an event.
-        let held = taken
-            .await
-            .map_err(|_| Refusal::Stopped)??
-            .ok_or(Refusal::Stopped)?;
+        let held = taken.await.ok_or(Refusal::Stopped)??.ok_or(Refusal::Stopped)?;
         let place = held.key.clone().and_then(|key| {
             let index = index_of(&key)?;
             Some(QueueEntry { key, index, value })
@@ -286,11 +283,11 @@ impl<'a> Queue<'a> {
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Ok(WaitOutcome::TimedOut);
             }
-            let since = published.view.index() + 1;
-            let Some(mut receiver) = self.listen(&before.key, since).await? else {
+            let (since, before) = (published.view.index() + 1, before.key.clone());
+            drop((published, places));
+            let Some(mut receiver) = self.listen(&before, since).await? else {
                 continue;
             };
-            drop((published, places));
             loop {
                 let next = deadline.map_or(renewal, |deadline| deadline.min(renewal));
                 tokio::select! {
@@ -370,6 +367,10 @@ fn pause(ttl: u64) -> Duration {
 fn is_missing(failure: &Failure) -> bool {
     match failure {
         Failure::Store(error) | Failure::Reply(ReplyError::Store(error)) => error.code == code::KEY_NOT_FOUND,
-        Failure::Reply(_) | Failure::Refused(_) | Failure::Form(_) | Failure::TooManyWatches => false,
+        Failure::Reply(_)
+        | Failure::Refused(_)
+        | Failure::Form(_)
+        | Failure::ResponseTooLarge
+        | Failure::TooManyWatches => false,
     }
 }

@@ -1,0 +1,121 @@
+//! The head of the first request on a connection that is otherwise forwarded unread.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
+use tokio::time::timeout;
+
+/// The store's own limits for a head.
+const MAX_BYTES: usize = 40 << 10;
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(crate) struct FirstRequest {
+    /// All that was read.
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl FirstRequest {
+    pub(crate) async fn read(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+        let reading = async {
+            let (mut bytes, mut searched) = (Vec::with_capacity(1 << 10), 0);
+            while !bytes[searched..]
+                .windows(3)
+                .any(|end| end == b"\n\r\n" || end.ends_with(b"\n\n"))
+            {
+                searched = bytes.len().saturating_sub(2);
+                if bytes.len() > MAX_BYTES || client.read_buf(&mut bytes).await? == 0 {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
+            }
+            Ok(Self { bytes })
+        };
+        timeout(TIMEOUT, reading).await?
+    }
+
+    fn lines(&self) -> impl Iterator<Item = &[u8]> {
+        self.bytes
+            .split(|byte| *byte == b'\n')
+            .map(<[u8]>::trim_ascii_end)
+            .take_while(|line| !line.is_empty())
+    }
+
+    pub(crate) fn is_http2(&self) -> bool {
+        self.bytes.starts_with(b"PRI * HTTP/2.0")
+    }
+
+    /// Empty if there is none.
+    pub(crate) fn header(&self, name: &str) -> &[u8] {
+        let value = self.lines().find_map(|line| {
+            let (found, rest) = line.split_at_checked(name.len())?;
+            rest.strip_prefix(b":")
+                .filter(|_| found.eq_ignore_ascii_case(name.as_bytes()))
+        });
+        value.unwrap_or_default().trim_ascii()
+    }
+
+    /// The request as the only one of its connection, if it reads what a member has now and waits for nothing.
+    pub(crate) fn as_stale_read(&self) -> Option<Vec<u8>> {
+        let (target, _version) = str::from_utf8(self.lines().next()?)
+            .ok()?
+            .strip_prefix("GET ")?
+            .rsplit_once(' ')?;
+        let mut parameters = target
+            .split_once('?')
+            .map_or("", |(_, query)| query)
+            .split_terminator('&');
+        let is_stale = parameters.all(|parameter| {
+            matches!(
+                parameter.split_once('='),
+                Some(("recursive" | "sorted" | "stale", "true" | "false") | ("quorum", "false"))
+            )
+        });
+        let lines: Vec<&[u8]> = self.lines().chain([&b"Connection: close\r\n\r\n"[..]]).collect();
+        is_stale.then(|| lines.join(&b"\r\n"[..]))
+    }
+}
+
+/// Responds with an error, and reads on for a moment: unread bytes would make the kernel reset the connection.
+pub(crate) async fn refuse(
+    client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    status: http::StatusCode,
+    text: &str,
+) -> io::Result<()> {
+    let response = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{text}",
+        text.len()
+    );
+    let responding = async {
+        client.write_all(response.as_bytes()).await?;
+        client.shutdown().await?;
+        copy(client, &mut sink()).await.map(drop)
+    };
+    timeout(TIMEOUT, responding).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FirstRequest;
+
+    #[tokio::test]
+    async fn only_a_plain_read_is_stale_and_nothing_follows_it() {
+        for (line, is_stale) in [
+            ("GET /health", true),
+            ("GET /v2/keys/a?recursive=true&quorum=false", true),
+            ("GET /v2/keys/a?%77ait=true", false),
+            ("GET /v2/keys/a?quorum=1", false),
+            ("PUT /v2/keys/a", false),
+        ] {
+            let head = format!("{line} HTTP/1.1\r\nhOst: one\r\n");
+            let request = FirstRequest::read(&mut format!("{head}\r\nPUT / HTTP/1.1\r\n\r\n").as_bytes())
+                .await
+                .unwrap();
+            assert_eq!(request.header("host"), b"one");
+            assert_eq!(
+                request.as_stale_read(),
+                is_stale.then(|| (head + "Connection: close\r\n\r\n").into_bytes())
+            );
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The work of a transaction that the size of its request does not show.
+
+use crate::keyspace::Keyspace;
+use crate::span::Span;
+use berth_etcd3::Error;
+use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
+
+/// Comparing or hashing this many bytes counts like visiting one key. Log entries depend on this number.
+pub(crate) const BYTES_PER_STEP: u64 = 256;
+
+/// An upper bound over both branches. Equal states give equal costs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cost {
+    /// Keys that its conditions visit, and bytes that it compares or keeps.
+    steps: u64,
+    /// Bytes of the values that `ignore_value` keeps, which count towards the quota again.
+    kept_bytes: u64,
+}
+
+impl Cost {
+    /// False if the cost is zero in every state.
+    pub fn depends_on_state(txn: &TxnRequest) -> bool {
+        let has_range = |txn: &TxnRequest| txn.compare.iter().any(|compare| !compare.range_end.is_empty());
+        has_range(txn)
+            || txn.any(&mut |operation| match operation {
+                Operation::Put(put) => put.ignore_value,
+                Operation::Txn(nested) => has_range(nested),
+                Operation::Range(_) | Operation::Delete(_) => false,
+            })
+    }
+
+    fn add(&mut self, bytes: usize, max_steps: u64) -> Option<()> {
+        self.steps += 1 + bytes as u64 / BYTES_PER_STEP;
+        (self.steps <= max_steps).then_some(())
+    }
+}
+
+impl Keyspace {
+    /// Refuses a transaction of more than `max_steps`, where the counting stops, and one whose kept values would pass the quota.
+    pub fn check_cost(&self, txn: &TxnRequest, max_steps: u64, quota: u64) -> Result<(), Error> {
+        let mut cost = Cost::default();
+        self.add_cost(txn, max_steps, &mut cost)
+            .ok_or(Error::TooMuchWork)?;
+        if cost.kept_bytes > quota.saturating_sub(self.bytes()) {
+            return Err(Error::NoSpace);
+        }
+        Ok(())
+    }
+
+    fn add_cost(&self, txn: &TxnRequest, max_steps: u64, cost: &mut Cost) -> Option<()> {
+        for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
+            let compared = compare.value.as_deref().unwrap_or_default().len();
+            for version in self.within(Span::new(&compare.key, &compare.range_end)) {
+                cost.add(compared.min(version.value().len()), max_steps)?;
+            }
+        }
+        for operation in txn
+            .success
+            .iter()
+            .chain(&txn.failure)
+            .filter_map(RequestOp::operation)
+        {
+            match operation {
+                Operation::Put(put) if put.ignore_value => {
+                    let bytes = self.get(&put.key).map_or(0, |version| version.value().len());
+                    cost.kept_bytes += bytes as u64;
+                    cost.add(bytes, max_steps)?;
+                }
+                Operation::Txn(nested) => self.add_cost(nested, max_steps, cost)?,
+                Operation::Put(_) | Operation::Range(_) | Operation::Delete(_) => {}
+            }
+        }
+        Some(())
+    }
+}

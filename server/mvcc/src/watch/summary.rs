@@ -1,0 +1,136 @@
+//! Which keys changed in each block of the history. Watches that resume from old revisions share it, and skip the blocks that have
+//! nothing for them.
+
+use super::MAX_SCANNED;
+use crate::key::SharedKey;
+use crate::keyspace::Keyspace;
+use crate::span::Span;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// Blocks that one call skips. The event loop may be waiting meanwhile.
+const MAX_SKIPPED: usize = 64;
+
+/// Whole revisions.
+#[derive(Debug)]
+struct Block {
+    first: i64,
+    /// Sorted.
+    keys: Box<[SharedKey]>,
+}
+
+/// The blocks that a watch has read so far, by the revision behind each.
+#[derive(Debug, Default)]
+pub(super) struct Summary(BTreeMap<i64, Block>);
+
+impl Summary {
+    /// A revision before which nothing in the span has changed since `from`. `Break`: that was enough work for one call.
+    pub(super) fn skip(
+        &mut self,
+        keyspace: &Keyspace,
+        span: Span<'_>,
+        mut from: i64,
+    ) -> ControlFlow<i64, i64> {
+        let mut has_built = false;
+        for _ in 0..MAX_SKIPPED {
+            let (end, block) = match self.0.range(from.saturating_add(1)..).next() {
+                Some((end, block)) if block.first <= from => (*end, block),
+                _ if has_built => break,
+                next => {
+                    let until = next.map_or(i64::MAX, |(_, block)| block.first);
+                    let Some((end, block)) = build(keyspace, from, until) else {
+                        return ControlFlow::Continue(from);
+                    };
+                    has_built = true;
+                    (end, &*self.0.entry(end).or_insert(block))
+                }
+            };
+            let first = block.keys.partition_point(|key| key.as_ref() < span.key);
+            if block
+                .keys
+                .get(first)
+                .is_some_and(|key| span.contains(key.as_ref()))
+            {
+                return ControlFlow::Continue(from);
+            }
+            from = end;
+        }
+        ControlFlow::Break(from)
+    }
+
+    /// Drops the blocks of which a compaction has taken a part.
+    pub(super) fn compact(&mut self, revision: i64) {
+        self.0.retain(|_, block| block.first >= revision);
+    }
+}
+
+/// The block that begins at a revision, and ends at `until` at the latest. None if the history ends first.
+fn build(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
+    let last = keyspace
+        .history
+        .revision_at(keyspace.history.place(first) + MAX_SCANNED)?;
+    let end = until.min(last + 1);
+    let versions = keyspace.changes_since(first).map(|change| &change.version);
+    let versions = versions.take_while(|version| version.modified() < end);
+    let mut keys: Vec<SharedKey> = versions.map(crate::Version::shared_key).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    Some((
+        end,
+        Block {
+            first,
+            keys: keys.into(),
+        },
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Interest, Keyspace, Watches};
+    use berth_etcd3::kv::{PutRequest, TxnRequest};
+
+    #[test]
+    fn resumed_watches_get_their_changes_and_skip_the_blocks_that_others_have_read() {
+        let (mut keyspace, quiet) = (Keyspace::default(), [2, 1_026, 1_027, 9_000, 20_000]);
+        for revision in 2..=20_000 {
+            let key = if quiet.contains(&revision) {
+                "quiet/a"
+            } else {
+                "busy"
+            };
+            keyspace
+                .txn(&TxnRequest::only(PutRequest {
+                    key: key.into(),
+                    ..PutRequest::default()
+                }))
+                .unwrap();
+        }
+        let mut watches = Watches::new(keyspace.into());
+        let mut resume = |start| {
+            let slot = watches.open(
+                Interest {
+                    key: "quiet/".into(),
+                    end: "quiet0".into(),
+                    start,
+                    ..Interest::default()
+                },
+                (),
+            );
+            let (mut found, mut calls, mut more) = (Vec::new(), 0, true);
+            while more {
+                let batch = watches.take(slot, u64::MAX).unwrap();
+                found.extend(batch.changes.iter().map(|change| change.version.modified()));
+                (calls, more) = (calls + 1, batch.more);
+            }
+            assert!(
+                found
+                    .iter()
+                    .eq(quiet.iter().filter(|revision| **revision >= start)),
+                "{start}: {found:?}"
+            );
+            calls
+        };
+        let calls = [8_999, 9_001, 1_027, 2, 2, i64::MAX].map(&mut resume);
+        assert!(calls[4] <= 6, "{calls:?}");
+    }
+}

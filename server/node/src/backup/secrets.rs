@@ -1,0 +1,104 @@
+//! The cluster's records in a backup. They hold the join token and the variables of containers, and any client may take a backup
+//! while users are off. So each value is encrypted with a key derived from the authority's (`docs/adr/0027-secrets-of-a-cluster.md`).
+
+use crate::host_access::cluster_directory;
+use berth_store::{Key, Store, Value};
+use berth_wire::cluster::{DIRECTORY, HostDocument, SECRETS_FACT};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
+use ring::{hkdf, rand};
+use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::PemObject as _;
+use std::path::Path;
+
+/// Takes the secrets out of a copy of the state, and returns whether it has encrypted records. None if the key is missing. Blocks.
+pub(crate) fn protect(store: &mut Store, authority_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
+    let directory = cluster_directory();
+    store.redact(&directory);
+    let Some(file) = authority_keys else {
+        if store.view().contains(&directory) {
+            tracing::warn!(
+                "the backup leaves out {DIRECTORY}, because this store does not run as a host of that cluster"
+            );
+            store.erase(&directory);
+        }
+        return Some(false);
+    };
+    if let Some(host) = outdated_host(store) {
+        tracing::warn!(
+            host,
+            "backups are not encrypted until this host is upgraded or removed"
+        );
+        return Some(false);
+    }
+    let key = keys(file, backup_id).into_iter().next()?;
+    store.replace_values(&directory, |name, value| seal(&key, name, value))?;
+    Some(true)
+}
+
+/// Decrypts the records with the key of the file that fits. None if there is none.
+pub(super) fn decrypt(store: &Store, authority_keys: &Path, backup_id: &str) -> Option<Store> {
+    keys(authority_keys, backup_id).iter().find_map(|key| {
+        let mut store = store.clone();
+        store.replace_values(&cluster_directory(), |name, value| open(key, name, value))?;
+        Some(store)
+    })
+}
+
+/// The name of a host that could neither take nor restore an encrypted backup.
+fn outdated_host(store: &Store) -> Option<String> {
+    let hosts = store
+        .view()
+        .get(&Key::parse(format!("{DIRECTORY}/hosts")).ok()?, false)
+        .ok()?;
+    let mut hosts = hosts
+        .nodes
+        .into_iter()
+        .filter_map(|node| serde_json::from_slice::<HostDocument>(&node.value?).ok());
+    hosts
+        .find(|host| !host.facts.contains_key(SECRETS_FACT))
+        .map(|host| host.name)
+}
+
+/// One for each private key in the file. Each backup has its own.
+fn keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
+    let derive = |private: PrivateKeyDer<'_>| {
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, backup_id.as_bytes()).extract(private.secret_der());
+        Some(LessSafeKey::new(
+            secret
+                .expand(&[b"berth-backup 2"], &CHACHA20_POLY1305)
+                .ok()?
+                .into(),
+        ))
+    };
+    let text = std::fs::read(file).unwrap_or_default();
+    PrivateKeyDer::pem_slice_iter(&text)
+        .map_while(Result::ok)
+        .filter_map(derive)
+        .collect()
+}
+
+/// The nonce, the ciphertext and the tag.
+fn seal(key: &LessSafeKey, name: &Key, value: &[u8]) -> Option<Value> {
+    let nonce: [u8; NONCE_LEN] = rand::generate(&rand::SystemRandom::new()).ok()?.expose();
+    let mut bytes = value.to_vec();
+    key.seal_in_place_append_tag(
+        Nonce::assume_unique_for_key(nonce),
+        Aad::from(name.as_bytes()),
+        &mut bytes,
+    )
+    .ok()?;
+    Some([&nonce[..], &bytes].concat().into())
+}
+
+fn open(key: &LessSafeKey, name: &Key, sealed: &[u8]) -> Option<Value> {
+    let (nonce, bytes) = sealed.split_first_chunk()?;
+    let mut bytes = bytes.to_vec();
+    let value: &[u8] = key
+        .open_in_place(
+            Nonce::assume_unique_for_key(*nonce),
+            Aad::from(name.as_bytes()),
+            &mut bytes,
+        )
+        .ok()?;
+    Some(value.into())
+}

@@ -1,0 +1,225 @@
+//! What each connection holds without having waited for it: buffers, calls, short requests and watches.
+
+use super::{Budget, Pool, Shares, lock};
+use futures_util::task::AtomicWaker;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::task::{Context, Poll};
+
+/// One connection, or all unauthenticated ones together, get this part of a share.
+const ALLOWANCE_DIVISOR: usize = 4;
+
+/// The bit of [`Account::bytes`] that says that the connection is being closed. Its bytes count as free from then on.
+const CLOSED: usize = 1 << (usize::BITS - 1);
+
+/// The best credentials that a connection has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    Unauthenticated,
+    User,
+    /// A host of the cluster. It never waits for memory, and is not closed for lack of it.
+    Host,
+}
+
+/// How much of the pools a connection may hold or wait for.
+#[derive(Debug)]
+pub(super) struct Allowance {
+    pub(super) arrived: Pool,
+    pub(super) uploads: Pool,
+    pub(super) responses: Pool,
+}
+
+impl Allowance {
+    pub(super) fn new(shares: &Shares) -> Allowance {
+        Allowance {
+            arrived: Pool::new(shares.requests / ALLOWANCE_DIVISOR),
+            uploads: Pool::new(shares.requests / ALLOWANCE_DIVISOR),
+            responses: Pool::new(shares.responses / ALLOWANCE_DIVISOR),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Accounts {
+    open: Mutex<BTreeMap<u64, Weak<Account>>>,
+    /// Signed, because a close can overtake a charge.
+    bytes: AtomicIsize,
+}
+
+impl Accounts {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed).max(0).cast_unsigned()
+    }
+
+    fn all(&self) -> Vec<Arc<Account>> {
+        lock(&self.open).values().filter_map(Weak::upgrade).collect()
+    }
+}
+
+/// The account of one connection.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(super) budget: Arc<Budget>,
+    pub(super) id: u64,
+    bytes: AtomicUsize,
+    /// Bytes of long requests so far.
+    pub(super) received: AtomicUsize,
+    class: AtomicU8,
+    allowance: OnceLock<Allowance>,
+    task: AtomicWaker,
+}
+
+/// Bytes on an account, given back when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    pub(crate) account: Arc<Account>,
+    bytes: usize,
+}
+
+impl Budget {
+    pub(crate) fn open_account(self: &Arc<Self>) -> Arc<Account> {
+        let account = Arc::new(Account {
+            budget: Arc::clone(self),
+            id: self.new_id(),
+            bytes: AtomicUsize::new(0),
+            received: AtomicUsize::new(0),
+            class: AtomicU8::new(Class::Unauthenticated as u8),
+            allowance: OnceLock::new(),
+            task: AtomicWaker::new(),
+        });
+        lock(&self.accounts.open).insert(account.id, Arc::downgrade(&account));
+        account
+    }
+
+    /// Closes the connections that have shown the hosts' key, which is no longer valid.
+    pub(crate) fn close_hosts(&self) {
+        self.accounts
+            .all()
+            .iter()
+            .filter(|account| account.class() == Class::Host)
+            .for_each(|account| account.close());
+    }
+
+    /// Closes the connections that hold most, until a sixteenth of the share is free: each call visits all of them.
+    /// Unauthenticated ones go first while they hold more than their part.
+    fn reclaim(&self) {
+        let share = self.shares.connections;
+        let accounts = self
+            .accounts
+            .all()
+            .into_iter()
+            .map(|account| (account.bytes(), account.class(), account));
+        let mut accounts: Vec<_> = accounts.filter(|(_, class, _)| *class != Class::Host).collect();
+        accounts.sort_by_key(|(bytes, ..)| *bytes);
+        let mut sum = 0;
+        let (excess, rest): (Vec<_>, Vec<_>) = accounts.into_iter().partition(|(bytes, class, _)| {
+            *class == Class::Unauthenticated && {
+                sum += bytes;
+                sum > share / ALLOWANCE_DIVISOR
+            }
+        });
+        let victims = rest.into_iter().chain(excess).rev();
+        for (.., account) in victims.take_while(|_| self.accounts.bytes() > share - share / 16) {
+            account.close();
+        }
+    }
+}
+
+impl Account {
+    /// Never waits. If the share is used up, connections are closed, maybe this one.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
+        let mut charge = Charge {
+            account: Arc::clone(self),
+            bytes: 0,
+        };
+        charge.set(bytes);
+        charge
+    }
+
+    /// While users are switched off, every client counts as one.
+    pub(crate) fn class(&self) -> Class {
+        match self.class.load(Ordering::Relaxed) {
+            class if class == Class::Host as u8 => Class::Host,
+            class
+                if class == Class::Unauthenticated as u8
+                    && self.budget.requires_login.load(Ordering::Relaxed) =>
+            {
+                Class::Unauthenticated
+            }
+            _ => Class::User,
+        }
+    }
+
+    pub(crate) fn promote(&self, class: Class) {
+        self.class.fetch_max(class as u8, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.bytes.load(Ordering::Acquire) & CLOSED != 0
+    }
+
+    /// Ready when the connection has to be closed. Only its own task may call this.
+    pub(crate) fn poll_closed(&self, context: &Context<'_>) -> Poll<()> {
+        self.task.register(context.waker());
+        if self.is_closed() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    pub(super) fn close(&self) {
+        let before = self.bytes.fetch_or(CLOSED, Ordering::AcqRel);
+        if before & CLOSED == 0 {
+            self.budget
+                .accounts
+                .bytes
+                .fetch_sub(before.cast_signed(), Ordering::Relaxed);
+            self.task.wake();
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        Some(self.bytes.load(Ordering::Relaxed))
+            .filter(|bytes| bytes & CLOSED == 0)
+            .unwrap_or(0)
+    }
+
+    pub(super) fn allowance(&self) -> &Allowance {
+        match self.class() {
+            Class::Unauthenticated => &self.budget.unauthenticated,
+            Class::User | Class::Host => self.allowance.get_or_init(|| Allowance::new(&self.budget.shares)),
+        }
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        lock(&self.budget.accounts.open).remove(&self.id);
+    }
+}
+
+impl Charge {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        if change == 0 || self.account.bytes.fetch_add(change, Ordering::Relaxed) & CLOSED != 0 {
+            return;
+        }
+        let (budget, change) = (&self.account.budget, change.cast_signed());
+        let total = budget.accounts.bytes.fetch_add(change, Ordering::Relaxed) + change;
+        if change > 0 && total > budget.shares.connections.cast_signed() {
+            budget.reclaim();
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

@@ -1,0 +1,168 @@
+//! Memory for a response, from before it is encoded until the socket has taken its last byte.
+
+use super::{Account, Budget, Charge, Class, Permit, Pool, lock};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// A response up to this size is a part of what its call or connection is charged.
+const FREE_BYTES: usize = 4 << 10;
+
+/// One up to this size does not wait behind the long ones of other connections, if its own holds little.
+const SHORT_BYTES: usize = 128 << 10;
+const MODEST_ACCOUNT_BYTES: usize = 1 << 20;
+
+/// While others wait, a reader has this long for a response, and a millisecond more for each so many bytes that it holds.
+const GRACE: Duration = Duration::from_secs(2);
+const BYTES_PER_MS: usize = 4 << 10;
+
+/// How often waiting responses look for slow readers.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Encoded responses that hold a part of the pool, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Unsent {
+    responses: BTreeMap<u64, (Instant, usize, Arc<Account>)>,
+    /// When slow readers were last closed: unauthenticated ones, and all.
+    checked: [Option<Instant>; 2],
+}
+
+#[derive(Debug)]
+pub(crate) enum Reservation {
+    Free,
+    Charged(Charge),
+    /// Of the connection's allowance, and of the pool.
+    Pooled(Arc<Account>, [Permit; 2]),
+}
+
+/// The owner behind the [`Bytes`] of a response, so that no transport has to know of the budget.
+struct Attached {
+    bytes: Vec<u8>,
+    reservation: Reservation,
+    id: u64,
+}
+
+impl Account {
+    /// None if the response would have to wait.
+    pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        if bytes <= FREE_BYTES || self.class() == Class::Host {
+            return Some(Reservation::Free);
+        }
+        let budget = &self.budget;
+        if bytes <= SHORT_BYTES
+            && self.bytes() < MODEST_ACCOUNT_BYTES
+            && budget.accounts.bytes() < budget.shares.connections / 4 * 3
+            && !self.is_closed()
+        {
+            return Some(Reservation::Charged(self.charge(bytes)));
+        }
+        let permits = [
+            self.allowance().responses.try_take(bytes)?,
+            budget.responses.try_take(bytes)?,
+        ];
+        Some(Reservation::Pooled(Arc::clone(self), permits))
+    }
+
+    /// Waits for room. That ends, because the holders either read or are closed.
+    pub(crate) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
+        match self.try_reserve(bytes) {
+            Some(reservation) => reservation,
+            None => {
+                // The caller keeps the values that it is going to encode.
+                let _values = self.pin(bytes as u64);
+                self.reserve_unread(bytes).await
+            }
+        }
+    }
+
+    /// The same for a caller that reads the values afterwards.
+    pub(crate) async fn reserve_unread(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Box::pin(self.wait_for_room(bytes)).await
+    }
+
+    async fn wait_for_room(self: &Arc<Self>, bytes: usize) -> Reservation {
+        let (budget, allowance) = (&self.budget, &self.allowance().responses);
+        let own = match self.class() {
+            Class::Unauthenticated => budget.take_from_slow_readers(allowance, bytes, false).await,
+            Class::User | Class::Host => allowance.take(bytes).await,
+        };
+        let shared = budget
+            .take_from_slow_readers(&budget.responses, bytes, true)
+            .await;
+        Reservation::Pooled(Arc::clone(self), [own, shared])
+    }
+}
+
+impl Budget {
+    async fn take_from_slow_readers(&self, pool: &Pool, bytes: usize, closes_users: bool) -> Permit {
+        let mut taking = std::pin::pin!(pool.take(bytes));
+        loop {
+            match timeout(CHECK_INTERVAL, &mut taking).await {
+                Ok(permit) => return permit,
+                Err(_) => self.close_slow_readers(closes_users),
+            }
+        }
+    }
+
+    fn close_slow_readers(&self, closes_users: bool) {
+        let (mut unsent, now) = (lock(&self.unsent), Instant::now());
+        let checked = &mut unsent.checked[usize::from(closes_users)];
+        if checked.is_some_and(|checked| now < checked + CHECK_INTERVAL) {
+            return;
+        }
+        *checked = Some(now);
+        let mut deadlines = BTreeMap::new();
+        for (since, bytes, account) in unsent.responses.values() {
+            let (deadline, _) = deadlines.entry(account.id).or_insert((*since + GRACE, account));
+            *deadline += Duration::from_millis((bytes / BYTES_PER_MS) as u64);
+        }
+        for (deadline, account) in deadlines.into_values() {
+            if now > deadline && (closes_users || account.class() == Class::Unauthenticated) {
+                account.close();
+            }
+        }
+    }
+}
+
+impl Reservation {
+    /// Gives back what the response has not needed, and the rest when its bytes are dropped.
+    pub(crate) fn attach(mut self, mut bytes: Vec<u8>) -> Bytes {
+        let mut id = 0;
+        match &mut self {
+            Reservation::Free => return bytes.into(),
+            _ if bytes.capacity() <= FREE_BYTES => return bytes.into(),
+            Reservation::Charged(charge) => charge.set(bytes.capacity()),
+            Reservation::Pooled(account, permits) => {
+                bytes.shrink_to_fit();
+                permits
+                    .iter_mut()
+                    .for_each(|permit| permit.shrink_to(bytes.len()));
+                id = account.budget.new_id();
+                lock(&account.budget.unsent)
+                    .responses
+                    .insert(id, (Instant::now(), bytes.len(), Arc::clone(account)));
+            }
+        }
+        Bytes::from_owner(Attached {
+            bytes,
+            reservation: self,
+            id,
+        })
+    }
+}
+
+impl AsRef<[u8]> for Attached {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        if let Reservation::Pooled(account, _) = &self.reservation {
+            lock(&account.budget.unsent).responses.remove(&self.id);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The budget by itself, on a paused clock.
+
+use super::{Budget, Class, Shares, Stalled, Upload, limit::cgroup_limit};
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+const MIB: usize = 1 << 20;
+
+fn budget() -> Arc<Budget> {
+    Arc::new(Budget::new(Shares::new(512 << 20, 0)))
+}
+
+#[test]
+fn the_lowest_limit_above_the_own_cgroup_counts() {
+    let mounts = tempfile::tempdir().unwrap();
+    for (file, text) in [
+        ("a/memory.max", "700\n"),
+        ("a/b/memory.max", "max\n"),
+        ("a/c/memory.high", "600\n"),
+        ("memory/memory.limit_in_bytes", "500\n"),
+    ] {
+        let path = mounts.path().join(file);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let limits = ["0::/a/b", "0::/a/c", "0::/", "3:cpu:/a\n4:memory:/docker/1\n0::/"]
+        .map(|own| cgroup_limit(mounts.path(), own));
+    assert_eq!(limits, [Some(700), Some(600), None, Some(500)]);
+}
+
+#[test]
+fn the_connection_that_holds_most_is_closed_unless_it_is_a_host() {
+    let budget = budget();
+    let [host, greedy, modest] = [(); 3].map(|()| budget.open_account());
+    host.promote(Class::Host);
+    let charges = [host.charge(40 * MIB), greedy.charge(24 * MIB), modest.charge(1)];
+    assert_eq!(
+        [&host, &greedy, &modest].map(|account| account.is_closed()),
+        [false, true, false]
+    );
+    drop(charges);
+    assert_eq!(budget.used(), 0);
+}
+
+#[test]
+fn unauthenticated_connections_are_closed_before_a_larger_user() {
+    let budget = budget();
+    budget.requires_login.store(true, Ordering::Relaxed);
+    let user = budget.open_account();
+    user.promote(Class::User);
+    let _held = user.charge(30 * MIB);
+    let strangers: Vec<_> = (0..100).map(|_| budget.open_account().charge(MIB)).collect();
+    assert!(!user.is_closed() && budget.used() <= 64 * MIB);
+    assert!(!strangers[0].account.is_closed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn interleaved_uploads_beyond_the_pools_all_finish() {
+    let budget = budget();
+    let account = budget.open_account();
+    let send = async |_| {
+        let mut upload = Upload::new(&account, MIB);
+        for step in 1..=32 {
+            upload.arrived(step * MIB / 32).await.unwrap();
+            assert!(budget.used() < 24 * MIB);
+            tokio::task::yield_now().await;
+        }
+    };
+    join_all((0..150).map(send)).await;
+    assert_eq!(budget.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_senders_lose_their_memory_to_one_that_waits() {
+    let budget = budget();
+    let silent = async |_| {
+        let mut upload = Upload::new(&budget.open_account(), MIB);
+        upload.arrived(MIB - 1).await.unwrap();
+        assert_eq!(upload.receive(std::future::pending::<()>()).await, Err(Stalled));
+    };
+    let honest = async {
+        let begun = tokio::time::Instant::now();
+        Upload::new(&budget.open_account(), MIB)
+            .arrived(MIB)
+            .await
+            .unwrap();
+        assert_eq!(begun.elapsed().as_secs(), 2);
+    };
+    tokio::join!(biased; join_all((0..16).map(silent)), honest);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_holds_a_quarter_at_most_and_is_closed_when_others_wait() {
+    let budget = budget();
+    let readers = [(); 4].map(|()| budget.open_account());
+    let mut unsent = Vec::new();
+    for reader in &readers {
+        unsent.push(reader.reserve(8 * MIB).await.attach(vec![0; 8 * MIB]));
+        assert!(reader.try_reserve(MIB).is_none());
+    }
+    let other = budget.open_account();
+    assert!(
+        other.try_reserve(100 << 10).is_some(),
+        "a short response does not wait"
+    );
+    let mut waiting = std::pin::pin!(other.reserve(MIB));
+    tokio::select! {
+        _ = &mut waiting => panic!("there is no room"),
+        () = std::future::poll_fn(|context| readers[0].poll_closed(context)) => unsent.clear(),
+    }
+    assert!(waiting.now_or_never().is_some());
+    assert_eq!(budget.used(), 0);
+}
+
+#[test]
+fn a_reader_of_an_old_state_is_closed_only_when_memory_is_short() {
+    let budget = budget();
+    let (listing, value) = (budget.open_account(), budget.open_account());
+    let _pins = [listing.pin(100 << 20), value.pin(1 << 20)];
+    budget.check_pins(40 << 20, 100 << 20);
+    assert!(!listing.is_closed());
+    budget.check_pins(60 << 20, 100 << 20);
+    assert!(listing.is_closed() && !value.is_closed());
+}

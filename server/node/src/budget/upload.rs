@@ -1,0 +1,141 @@
+//! The body of a request, charged as it arrives.
+//!
+//! Half-read bodies could fill a pool and then wait for each other. So a body that finds the first pool empty waits once, for its
+//! whole rest, in a second pool whose holders need nothing more.
+
+use super::{Account, Charge, Class, Permit, WAIT_TIMEOUT};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// A request up to this size never waits: HTTP/2 lets a client send that much unasked.
+pub(crate) const SHORT_REQUEST_BYTES: usize = 64 << 10;
+
+/// A longer one is charged in steps of this size, and its first step does not wait either.
+const STEP_BYTES: usize = 16 << 10;
+
+/// The time for sending a body, without that of waiting for memory.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// While others wait, a connection has to send this much in each interval to keep its memory.
+const PROGRESS_BYTES: usize = 256 << 10;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The client sends too slowly.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Stalled;
+
+#[derive(Debug)]
+pub(crate) struct Upload {
+    /// The announced size, or the limit.
+    expected: usize,
+    arrived: usize,
+    /// What is not covered by `permits`.
+    charge: Charge,
+    permits: Vec<Permit>,
+    permitted: usize,
+    timer: Option<Timer>,
+}
+
+#[derive(Debug)]
+struct Timer {
+    deadline: Instant,
+    next_check: Instant,
+    /// [`Account::received`] at the last check.
+    received: usize,
+}
+
+impl Upload {
+    pub(crate) fn new(account: &Arc<Account>, expected: usize) -> Upload {
+        Upload {
+            expected,
+            arrived: 0,
+            charge: account.charge(0),
+            permits: Vec::new(),
+            permitted: 0,
+            timer: None,
+        }
+    }
+
+    /// So many bytes have arrived in all. Returns when more may be read.
+    pub(crate) async fn arrived(&mut self, bytes: usize) -> Result<(), Elapsed> {
+        let more = bytes.saturating_sub(std::mem::replace(&mut self.arrived, bytes));
+        self.charge.account.received.fetch_add(more, Ordering::Relaxed);
+        let uncovered = bytes.saturating_sub(self.permitted);
+        self.charge.set(uncovered);
+        if uncovered > STEP_BYTES && self.expected > SHORT_REQUEST_BYTES && self.permitted < self.expected {
+            Box::pin(self.cover(uncovered)).await?;
+        }
+        Ok(())
+    }
+
+    async fn cover(&mut self, bytes: usize) -> Result<(), Elapsed> {
+        let account = &self.charge.account;
+        let at_once = match account.class() {
+            Class::Host => return Ok(()),
+            Class::User => account
+                .allowance()
+                .arrived
+                .try_take(bytes)
+                .zip(account.budget.arrived.try_take(bytes)),
+            Class::Unauthenticated => None,
+        };
+        if let Some((own, shared)) = at_once {
+            self.permits.extend([own, shared]);
+            self.permitted += bytes;
+        } else {
+            let rest = self.expected - self.permitted;
+            let taking = async {
+                [
+                    account.allowance().uploads.take(rest).await,
+                    account.budget.uploads.take(rest).await,
+                ]
+            };
+            self.permits.extend(timeout(WAIT_TIMEOUT, taking).await?);
+            (self.permitted, self.timer) = (self.expected, None);
+        }
+        self.charge.set(self.arrived.saturating_sub(self.permitted));
+        Ok(())
+    }
+
+    /// Waits for the client's next bytes.
+    pub(crate) async fn receive<T>(&mut self, read: impl Future<Output = T>) -> Result<T, Stalled> {
+        let account = &self.charge.account;
+        let timer = self.timer.get_or_insert_with(|| {
+            let now = Instant::now();
+            Timer {
+                deadline: now + BODY_TIMEOUT,
+                next_check: now + PROGRESS_INTERVAL,
+                received: account.received.load(Ordering::Relaxed),
+            }
+        });
+        let mut read = std::pin::pin!(read);
+        loop {
+            if let Ok(read) = timeout_at(timer.next_check, &mut read).await {
+                return Ok(read);
+            }
+            let (now, received) = (Instant::now(), account.received.load(Ordering::Relaxed));
+            let is_slow = received - std::mem::replace(&mut timer.received, received) < PROGRESS_BYTES;
+            let is_contended = account.budget.uploads.is_exhausted()
+                || account.class() == Class::Unauthenticated && account.allowance().uploads.is_exhausted();
+            if now >= timer.deadline || is_slow && is_contended && self.permitted > 0 {
+                return Err(Stalled);
+            }
+            timer.next_check = now + PROGRESS_INTERVAL;
+        }
+    }
+
+    /// The decoded request takes so many bytes more than its body.
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.charge.set(self.charge.bytes() + bytes);
+    }
+
+    /// Moves all of it to the connection's account, for a call that may stay open for ever.
+    pub(crate) fn leave_pools(&mut self) {
+        let permitted = std::mem::take(&mut self.permitted);
+        self.add(permitted.min(self.arrived));
+        self.permits.clear();
+    }
+}

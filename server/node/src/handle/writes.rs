@@ -1,0 +1,129 @@
+//! Writes on their way to the event loop. Those of clients wait here until there is memory for them.
+
+use super::{Handle, MAX_REQUESTS, RETRY_INTERVAL, Refusal};
+use crate::budget::{Class, Permit, Pool, WAIT_TIMEOUT};
+use crate::metrics::Metrics;
+use crate::requests::{PendingReply, Request};
+use berth_replica::Reply;
+use berth_store::{HISTORY_EVENTS, Kind};
+use std::sync::atomic::Ordering;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+/// Longer writes have a pool of their own, so that short ones do not wait behind them.
+const SHORT_WRITE_BYTES: usize = 16 << 10;
+
+/// Writes that hold a part of one pool. The rest of the replica's places is for the long ones, and for the hosts.
+const MAX_WRITES: usize = MAX_REQUESTS / 2;
+
+/// Events that leave v2's history in one step.
+const TRIMMED_EVENTS: usize = 250;
+
+impl Handle {
+    /// Carries out a write.
+    pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, Refusal> {
+        self.propose_as(Class::User, kind, Permit::default()).await
+    }
+
+    /// The same for a client of a known class. `turn` is held until the write is applied.
+    pub(crate) async fn propose_as(&self, class: Class, kind: Kind, turn: Permit) -> Result<Reply, Refusal> {
+        let sent = match self.admit_write(class, &kind).await {
+            Ok(memory) => self.submit(kind, [memory, turn]).await,
+            Err(error) => Err(error),
+        };
+        let metrics = &self.shared.metrics;
+        Metrics::add(
+            if sent.is_ok() {
+                &metrics.writes
+            } else {
+                &metrics.refused_writes
+            },
+            1,
+        );
+        sent?.await.map_err(|_| Refusal::Stopped)
+    }
+
+    async fn submit(&self, kind: Kind, permits: [Permit; 2]) -> Result<oneshot::Receiver<Reply>, Refusal> {
+        if !self.takes(&kind) {
+            return Err(Refusal::DiskFull);
+        }
+        let (answer, reply) = PendingReply::new(permits);
+        self.enqueue(Request::Propose {
+            command: kind.into(),
+            answer,
+        })
+        .await?;
+        Ok(reply)
+    }
+
+    async fn admit_write(&self, class: Class, kind: &Kind) -> Result<Permit, Refusal> {
+        let (budget, bytes) = (&self.shared.budget, kind.memory_bytes());
+        let (pool, max_backlog) = if bytes <= SHORT_WRITE_BYTES {
+            (&budget.short_writes, 2 * budget.shares.log)
+        } else {
+            (&budget.long_writes, budget.shares.log)
+        };
+        let counted = bytes.max(pool.size / MAX_WRITES);
+        let permit = if class == Class::Host {
+            Permit::default()
+        } else if !self.is_snapshot_behind(max_backlog)
+            && !self.is_history_above(budget.shares.history)
+            && let Some(permit) = pool.try_take(counted)
+        {
+            permit
+        } else {
+            Box::pin(timeout(
+                WAIT_TIMEOUT,
+                self.wait_for_room(pool, counted, max_backlog),
+            ))
+            .await
+            .map_err(|_| Refusal::Overloaded)?
+        };
+        // After the wait, so that only the writes that hold a permit can pass a limit.
+        let view = &self.shared.published.load().view;
+        let is_full = class != Class::Host && view.bytes() + bytes as u64 > budget.shares.keys
+            || matches!(kind, Kind::V3(_)) && self.shared.v3.is_full(view.v3());
+        if is_full && view.grows(kind) {
+            return Err(Refusal::MemoryFull);
+        }
+        Ok(permit)
+    }
+
+    async fn wait_for_room(&self, pool: &Pool, bytes: usize, max_backlog: u64) -> Permit {
+        let permit = pool.take(bytes).await;
+        while self.is_snapshot_behind(max_backlog) {
+            sleep(RETRY_INTERVAL).await;
+        }
+        if self.is_history_above(self.shared.budget.shares.history) {
+            // If that fails, the write finds out why.
+            self.trim_history().await;
+        }
+        permit
+    }
+
+    fn is_snapshot_behind(&self, max_backlog: u64) -> bool {
+        self.shared.budget.snapshot_backlog.load(Ordering::Relaxed) > max_backlog
+    }
+
+    fn is_history_above(&self, bytes: usize) -> bool {
+        self.shared.budget.history_bytes.load(Ordering::Relaxed) > bytes
+    }
+
+    /// Pushes large events out of v2's history by indexes without an event, which members of all versions apply alike.
+    async fn trim_history(&self) -> Option<()> {
+        let _alone = self.trimming.lock().await;
+        for _ in 0..HISTORY_EVENTS / TRIMMED_EVENTS {
+            if !self.is_history_above(self.shared.budget.shares.history / 2)
+                || self.published().status.leader == 0
+            {
+                break;
+            }
+            let mut last = None;
+            for _ in 0..TRIMMED_EVENTS {
+                last = Some(self.submit(Kind::Bump, Default::default()).await.ok()?);
+            }
+            last?.await.ok()?.outcome.ok()?;
+        }
+        Some(())
+    }
+}

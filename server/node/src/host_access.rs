@@ -1,0 +1,56 @@
+//! Which hosts of a cluster a member still serves.
+
+use crate::config::HostsKeys;
+use crate::requests::Shared;
+use berth_store::Key;
+use berth_wire::cluster::DIRECTORY;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often an open connection of another member is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The directory with the cluster's records.
+pub(crate) fn cluster_directory() -> Key {
+    Key::parse(DIRECTORY).expect("a constant that is a key")
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct HostAccess {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) keys: watch::Receiver<HostsKeys>,
+}
+
+impl HostAccess {
+    /// A missing document would not tell: a member that is behind does not know the hosts that it has to catch up from.
+    pub(crate) fn is_removed(&self, host: &str) -> bool {
+        Key::parse(format!("{DIRECTORY}/removed/{host}"))
+            .is_ok_and(|key| self.shared.published.load().view.contains(&key))
+    }
+
+    pub(crate) async fn removed(&self, host: &str) {
+        while !self.is_removed(host) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Resolves when credentials are revoked after this call.
+    pub(crate) fn revoked(&self) -> impl Future<Output = ()> + use<> {
+        let mut keys = self.keys.clone();
+        let before = keys.borrow().revocations;
+        async move {
+            if keys.wait_for(|keys| keys.revocations != before).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Ends the watches that were opened with a revoked key.
+    pub(crate) async fn close_revoked_clients(self) {
+        loop {
+            self.revoked().await;
+            self.shared.budget.close_hosts();
+        }
+    }
+}

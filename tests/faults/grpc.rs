@@ -1,0 +1,121 @@
+//! A client of gRPC that can also hold back its requests, or take no responses.
+
+use std::net::SocketAddr;
+
+use berth_etcd3::Message;
+use berth_etcd3::kv::{PutRequest, RangeRequest};
+use berth_etcd3::watch::{WatchCreateRequest, WatchRequest};
+use bytes::Bytes;
+use h2::client::{ResponseFuture, SendRequest};
+
+pub(crate) fn put(key: &str, bytes: usize) -> PutRequest {
+    PutRequest {
+        key: key.to_owned().into(),
+        value: vec![b'v'; bytes].into(),
+        ..PutRequest::default()
+    }
+}
+
+pub(crate) fn range(key: &'static str, end: &'static str) -> RangeRequest {
+    RangeRequest {
+        key: key.into(),
+        range_end: end.into(),
+        ..RangeRequest::default()
+    }
+}
+
+pub(crate) fn watch(key: impl Into<Bytes>) -> WatchRequest {
+    let create = WatchCreateRequest {
+        key: key.into(),
+        ..WatchCreateRequest::default()
+    };
+    WatchRequest {
+        create_request: Some(create),
+        ..WatchRequest::default()
+    }
+}
+
+pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let length = u32::try_from(message.encoded_len()).unwrap();
+    [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()]
+        .concat()
+        .into()
+}
+
+/// One connection.
+#[derive(Clone)]
+pub(crate) struct Grpc(SendRequest<Bytes>);
+
+impl Grpc {
+    /// With a `window` of 0 it takes no responses.
+    pub(crate) async fn connect(address: SocketAddr, window: u32) -> Grpc {
+        let socket = tokio::net::TcpStream::connect(address).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        let mut builder = h2::client::Builder::new();
+        builder
+            .initial_window_size(window)
+            .initial_connection_window_size(1 << 30);
+        let (client, connection) = builder.handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        Grpc(client)
+    }
+
+    pub(crate) async fn begin(
+        &self,
+        method: &str,
+        request: Bytes,
+        is_last: bool,
+    ) -> Result<ResponseFuture, h2::Error> {
+        let head = http::Request::post(format!("http://store/etcdserverpb.{method}"))
+            .header("content-type", "application/grpc");
+        let (response, mut body) = self
+            .0
+            .clone()
+            .ready()
+            .await?
+            .send_request(head.body(()).unwrap(), false)?;
+        body.send_data(request, is_last)?;
+        Ok(response)
+    }
+
+    /// Makes the same call many times at once, and returns the errors.
+    pub(crate) async fn errors_of(&self, count: usize, method: &'static str, request: Bytes) -> Vec<String> {
+        let call = |_| {
+            let (client, request) = (self.clone(), request.clone());
+            async move {
+                read(
+                    client
+                        .begin(method, request, true)
+                        .await
+                        .map_err(|error| error.to_string())?,
+                    usize::MAX,
+                )
+                .await
+            }
+        };
+        let calls: tokio::task::JoinSet<_> = (0..count).map(call).collect();
+        calls
+            .join_all()
+            .await
+            .into_iter()
+            .filter_map(Result::err)
+            .collect()
+    }
+}
+
+/// Reads a response to its end, or until it has `enough` bytes, and returns their number.
+pub(crate) async fn read(response: ResponseFuture, enough: usize) -> Result<usize, String> {
+    let (head, mut body) = response.await.map_err(|error| error.to_string())?.into_parts();
+    if let Some(message) = head.headers.get("grpc-message") {
+        return Err(message.to_str().unwrap().to_owned());
+    }
+    let mut bytes = 0;
+    while bytes < enough
+        && let Some(data) = body.data().await
+    {
+        let count = data.map_err(|error| error.to_string())?.len();
+        body.flow_control().release_capacity(count).unwrap();
+        bytes += count;
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,111 @@
+//! The join token and the variables of containers are for the hosts alone.
+
+use std::process::Command;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use berth_harness::{Hosts, Store, need_root, request, run};
+
+use crate::{PATIENCE, berth, cluster, door, keys, listed, put, sleeper};
+
+fn join_secret(hosts: &Hosts) -> String {
+    let line = hosts.berth(0, &["up"]);
+    let token = BASE64_URL_SAFE_NO_PAD
+        .decode(line.ok().strip_prefix("berth join berth-").unwrap())
+        .unwrap();
+    String::from_utf8_lossy(&token[33..])
+        .lines()
+        .next()
+        .unwrap()
+        .to_owned()
+}
+
+/// All that the keys port gives to a client without credentials.
+fn visible(hosts: &Hosts) -> String {
+    let keys = [
+        "",
+        "_berth",
+        "_berth/cluster",
+        "_berth%2Fcluster",
+        "a%2F..%2F_berth",
+        "_berth/cluster/tokens/join",
+    ];
+    let reads = keys.map(|key| format!("/v2/keys/{key}?recursive=true"));
+    let others = [
+        "/v2/keys/_berth/cluster/tokens/join?wait=true&waitIndex=1",
+        "/mod/v2/lock/..%2F..%2F..%2F_berth%2Fcluster%2Ftokens",
+        "/berth/backup",
+        "/berth/hosts",
+        "/debug/vars",
+        "/metrics",
+    ];
+    let get = |target: &str| {
+        request("127.0.0.1:2379".parse().unwrap(), "GET", target, &[], b"")
+            .unwrap()
+            .text()
+    };
+    hosts.lan.on(0, || {
+        reads.iter().map(String::as_str).chain(others).map(get).collect()
+    })
+}
+
+#[test]
+fn no_route_backup_log_or_readable_file_has_a_secret() {
+    let hosts = cluster(1);
+    sleeper(&door(&hosts, 0), "db", "-e PASSWORD=sesame4711").ok();
+    put(&hosts, 0, "own", "of-a-user");
+    let secrets = [join_secret(&hosts), "sesame4711".to_owned()];
+    let expect_hidden = || {
+        let text = visible(&hosts) + &hosts.log(0);
+        assert!(text.contains("of-a-user") && !secrets.iter().any(|secret| text.contains(secret)));
+    };
+    expect_hidden();
+    let mut search = Command::new("find");
+    search.args([hosts.path(0, "data"), hosts.path(0, "run")]);
+    search.args("-xdev -type d ! -perm -o=x -prune -o -type f -perm -o=r -exec grep -l".split(' '));
+    assert_eq!(
+        run(
+            search.args(["-e", &secrets[0], "-e", &secrets[1], "{}", ";"]),
+            PATIENCE
+        )
+        .ok(),
+        ""
+    );
+
+    let [backup, restored, foreign] =
+        ["backup", "restored", "run"].map(|name| hosts.path(0, name).display().to_string());
+    hosts.berth(0, &["backup", &backup]).ok();
+    let restore = [
+        "restore",
+        &backup,
+        "--data-dir",
+        &restored,
+        "--cluster-dir",
+        &foreign,
+    ];
+    hosts.berth(0, &restore).refused("has no key for this backup");
+    assert!(hosts.berth(0, &restore[..4]).stderr.contains("were left out"));
+    let store = Store::start_in(&berth(), restored.as_ref(), &[]);
+    let status = |key| {
+        request(store.address(), "GET", &format!("/v2/keys/{key}"), &[], b"")
+            .unwrap()
+            .status
+    };
+    assert_eq!(["own", "_berth/cluster"].map(status), [200, 404]);
+
+    // The last host keeps the store, and the history in it.
+    hosts.berth(0, &["leave"]).ok();
+    expect_hidden();
+}
+
+#[test]
+fn what_a_user_wrote_before_up_does_not_count() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 2);
+    put(&hosts, 0, "_berth/cluster/tokens/join", "chosen");
+    assert_ne!(join_secret(&hosts), "chosen");
+    assert_eq!(listed(&hosts, 0).len(), 1);
+    keys(&hosts, 1, "PUT", "/v2/keys/_berth", "dir=true&ttl=600").unwrap();
+    hosts.berth(1, &["up"]).ok();
+    assert!(keys(&hosts, 1, "GET", "/v2/keys/_berth", "").unwrap()["node"]["ttl"].is_null());
+}
