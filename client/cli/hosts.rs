@@ -201,9 +201,15 @@ async fn remove_hosts(global: &Global, names: &[String], force: bool) -> Outcome
             .iter()
             .find(|row| row.host.name == name)
             .or_else(|| rows.iter().find(|row| row.host.id.starts_with(name)));
-        if host.is_some_and(|row| row.host.is_member) {
+        // A member that was replaced while it was down is listed as a gateway.
+        if let Some(row) = host.filter(|row| row.host.is_member || row.silent.is_some()) {
+            let condition = if row.host.is_member {
+                ""
+            } else {
+                " if it was ever a member"
+            };
             note(&format!(
-                "{name} had the key of the cluster's authority. If you do not trust that machine: berth up --new-authority"
+                "{name} had the key of the cluster's authority{condition}. If you do not trust that machine: berth up --new-authority"
             ));
         }
         Ok(())

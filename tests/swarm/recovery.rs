@@ -9,6 +9,9 @@ use crate::{
     running_on, sleeper,
 };
 
+/// This much of the line `berth join TOKEN` covers a part of the secret, and no address.
+const SECRET_END: usize = 75;
+
 /// Runs a container on a host, and returns its process id.
 fn run_on(hosts: &Hosts, at: u8, name: &str) -> String {
     sleeper(&door(hosts, at), name, &format!("-e constraint:node==host{at}")).ok();
@@ -71,6 +74,8 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     }
     put(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
+    let secret = |hosts: &Hosts| hosts.berth(0, &["up"]).ok()[..SECRET_END].to_owned();
+    let old_secret = secret(&hosts);
     hosts.berth(0, &["drain", "host1"]).ok();
     hosts.berth(0, &["backup", &backup]).ok();
     put(&hosts, 0, "key", "after");
@@ -106,6 +111,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     (0..4).for_each(|at| expect_key(&hosts, at, "key", "before"));
     put(&hosts, 3, "later", "yes");
     expect_ready(&hosts, 4);
+    assert_ne!(secret(&hosts), old_secret);
     expect_why(&hosts, 3, "new", "placed on host2");
     let names = door(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
     assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
@@ -187,4 +193,28 @@ fn lost_records_of_containers_are_recovered_from_the_store() {
     });
     expect_why(&hosts, 0, "kept", "placed on host0");
     assert_eq!(pid(&hosts, 0, "kept"), before);
+}
+
+#[test]
+fn a_member_rejects_a_backup_without_hosts() {
+    let hosts = cluster(1);
+    let [backup, target, cluster_dir] =
+        ["backup", "restored", "data/cluster"].map(|name| hosts.path(0, name).display().to_string());
+    hosts.berth(0, &["leave"]).ok();
+    hosts.berth(0, &["backup", &backup]).ok();
+    hosts.berth(0, &["up"]).ok();
+    hosts
+        .berth(
+            0,
+            &[
+                "restore",
+                &backup,
+                "--data-dir",
+                &target,
+                "--cluster-dir",
+                &cluster_dir,
+            ],
+        )
+        .refused("a store without hosts");
+    assert!(!hosts.path(0, "restored").exists());
 }

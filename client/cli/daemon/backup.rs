@@ -139,7 +139,6 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     };
     let beside = args.data_dir.with_file_name("cluster");
     let is_of_host = args.data_dir.ends_with("store") && beside.is_dir();
-    let is_member = is_of_host && beside.join(berth_cluster::AUTHORITY_KEY).exists();
     let cluster_dir = args.cluster_dir.or(is_of_host.then_some(beside));
     let options = Restore {
         authority_keys: cluster_dir.map(|directory| directory.join(berth_cluster::AUTHORITY_KEY)),
@@ -160,7 +159,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         )
     };
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
-    warn_about_gaps(&restored, &options, is_of_host, is_member);
+    warn_about_gaps(&restored, &options, is_of_host);
     let text = match output {
         Output::Text => format!(
             "{}: member {:x} ({}) of the new cluster {:x}, {}\nNext: {next}\n",
@@ -188,7 +187,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
 }
 
 /// Says what a restore has left out or could not check.
-fn warn_about_gaps(restored: &berth_node::Restored, options: &Restore, is_of_host: bool, is_member: bool) {
+fn warn_about_gaps(restored: &berth_node::Restored, options: &Restore, is_of_host: bool) {
     if restored.head.encrypted && options.authority_keys.is_none() {
         note(
             "the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster",
@@ -196,11 +195,6 @@ fn warn_about_gaps(restored: &berth_node::Restored, options: &Restore, is_of_hos
     } else if restored.head.encrypted && !is_of_host {
         note(
             "the records of hosts and containers count only in DATA/store, with that host's own DATA/cluster beside it",
-        );
-    }
-    if is_member && !restored.has_hosts {
-        note(
-            "this backup has no hosts, so the cluster will not work. To run alone with its keys, restore it without --initial-cluster and move DATA/cluster away",
         );
     }
     if options.skip_hash_check && restored.head.id.is_empty() {

@@ -20,6 +20,11 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
         state.apply(key, Some(value), 0);
     }
     let mut writes = Writes::default();
+    // The token may have been revoked since. `berth up` creates a new one.
+    let token = keys::of("tokens", "join");
+    if backup.contains_key(&token) {
+        writes.delete(token);
+    }
     for host in state.leases.keys() {
         writes.delete(keys::of("leases", host));
     }

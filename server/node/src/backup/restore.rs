@@ -46,8 +46,6 @@ pub struct Restored {
     pub member: u64,
     /// The new cluster's id.
     pub cluster: u64,
-    /// Whether it has the records of hosts and containers.
-    pub has_hosts: bool,
 }
 
 /// Why nothing was restored.
@@ -87,6 +85,12 @@ pub enum RestoreError {
         /// The file that was tried.
         path: PathBuf,
     },
+    /// The restored store would not know the host that it belongs to.
+    #[error(
+        "this host is in a cluster, and the backup is of a store without hosts. Start berth with its old store, run berth leave, \
+         and then restore without --initial-cluster"
+    )]
+    NoHosts,
     /// Something is there already.
     #[error("--data-dir {}: it holds something already", path.display())]
     NotEmpty {
@@ -126,6 +130,11 @@ pub fn restore(file: &Path, options: &Restore) -> Result<Restored, RestoreError>
                 .ok_or_else(|| RestoreError::Key { path: path.clone() })?
         }
         None => store.erase(&cluster_directory()),
+    }
+    if options.authority_keys.as_deref().is_some_and(Path::exists)
+        && !store.view().contains(&cluster_directory())
+    {
+        return Err(RestoreError::NoHosts);
     }
     let index = store.index();
     outdated::invalidate(&mut store, options);
@@ -313,7 +322,7 @@ fn fill(
 ) -> Result<Restored, RestoreError> {
     let mut opened = Disk::open(dir, new_member)?;
     let identity = opened.origin.identity;
-    let has_hosts = store.view().contains(&cluster_directory());
+
     let alone = Member {
         name: options.name.clone(),
         ..Member::bare(identity.member)
@@ -350,6 +359,5 @@ fn fill(
         head,
         member: identity.member,
         cluster: identity.cluster,
-        has_hosts,
     })
 }
