@@ -316,3 +316,40 @@ fn a_store_whose_v2_keys_fill_their_share_is_unhealthy() {
     assert_eq!(status("DELETE", "/v2/keys/big?recursive=true", ""), 200);
     assert_eq!(status("GET", "/health", ""), 200);
 }
+
+#[test]
+fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
+    let member = Limited::start();
+    let send = |method, path: &str, body: serde_json::Value| {
+        request(
+            member.store.address(),
+            method,
+            &format!("/v2/auth/{path}"),
+            &[],
+            body.to_string().as_bytes(),
+        )
+        .unwrap()
+    };
+    let patterns: Vec<String> = (0..1_000).map(|number| format!("/{number:0200}")).collect();
+    assert_eq!(
+        send(
+            "PUT",
+            "roles/big",
+            json!({"role": "big", "permissions": {"kv": {"read": patterns}}})
+        )
+        .status,
+        201
+    );
+    for number in 0..90 {
+        let name = format!("user{number}");
+        member.v3().ok(
+            "auth/user/add",
+            &json!({"name": name, "options": {"no_password": true}}),
+        );
+        member
+            .v3()
+            .ok("auth/user/grant", &json!({"user": name, "role": "big"}));
+    }
+    assert!(send("GET", "users", json!({})).text().contains("exceeds 16 MiB"));
+    assert_eq!(send("GET", "users/user0", json!({})).status, 200);
+}

@@ -118,6 +118,9 @@ impl V3Write {
 
     /// See [`crate::Kind::memory_bytes`].
     pub(crate) fn memory_bytes(&self) -> usize {
+        if let V3Write::Users(change) = self {
+            return change.bytes();
+        }
         let Some(txn) = self.txn() else { return 0 };
         let mut bytes = txn.encoded_len() + txn.compare.len() * OPERATION_BYTES;
         txn.any(&mut |operation| {

@@ -59,6 +59,24 @@ pub enum UserChange {
     Disable,
 }
 
+impl UserChange {
+    /// The size of its names and keys, whose limits are only checked when it is applied.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::AddUser { name, .. }
+            | Self::ChangePassword { name, .. }
+            | Self::DeleteUser(name)
+            | Self::AddRole(name)
+            | Self::DeleteRole(name) => name.len(),
+            Self::GrantRole { user, role } | Self::RevokeRole { user, role } => user.len() + role.len(),
+            Self::GrantPermission(role, permission) | Self::RevokePermission(role, permission) => {
+                role.len() + permission.encoded_len()
+            }
+            Self::Enable | Self::Disable => 0,
+        }
+    }
+}
+
 impl Store {
     /// Changes users and roles whoever asks. Only for a state that no log has entries for yet.
     pub fn change_users(&mut self, change: &UserChange) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use super::documents::{self, Document, Unreadable};
 use super::passwords::MAX_PASSWORD_BYTES;
 use super::{RequestCredentials, require_root};
+use crate::budget::{Account, Reservation};
 use crate::http::path;
 use crate::v2::App;
 use crate::v2::error::{Failure, Refused, allow};
@@ -23,6 +24,9 @@ const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// For the body of a request; a slower one is refused.
 const DOCUMENT_TIME: Duration = Duration::from_secs(30);
+
+/// The list repeats a role for each of its users, so the limit on stored users and roles does not bound it.
+const MAX_USER_LIST_BYTES: usize = 16 << 20;
 
 const USERS: &[u8] = b"/v2/auth/users";
 const ROLES: &[u8] = b"/v2/auth/roles";
@@ -72,7 +76,11 @@ pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Res
     }
     if *request.method() == Method::GET {
         let enabled = app.handle.published().view.auth().is_enabled();
-        return finish(&app, Ok(Reply::with_document(Document::enabled(enabled))));
+        return finish(
+            &app,
+            Ok(Reply::with_document(Document::enabled(enabled))),
+            Reservation::Free,
+        );
     }
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     if let Err(failure) = require_root(&app, credentials).await {
@@ -82,7 +90,7 @@ pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Res
         Method::PUT => AuthChange::Enable,
         _ => AuthChange::Disable,
     };
-    finish(&app, carry_out(&app, change).await)
+    finish(&app, carry_out(&app, change).await, Reservation::Free)
 }
 
 /// What is the same for users and roles: the method and the path are looked at, then the credentials, then the document.
@@ -105,20 +113,41 @@ where
     if let Err(failure) = require_root(app, credentials).await {
         return refuse(app, Refused::Failed(failure), false);
     }
+    let Some(account) = request.extensions().get::<Arc<Account>>().cloned() else {
+        return refuse(app, Refused::NotFound, false);
+    };
+    // A read waits for memory before it renders anything. The unused part is released afterwards.
+    let reserved = match *request.method() {
+        Method::GET => Some(account.reserve_unread(MAX_USER_LIST_BYTES).await),
+        _ => None,
+    };
     let reply = match target {
         Target::One(name) => answer(app, name, request).await,
+        Target::All if prefix == USERS => all_users(app.handle.published().view.auth()),
         Target::All => {
             let published = app.handle.published();
-            let auth = published.view.auth();
-            Ok(Reply::with_document(if prefix == USERS {
-                all_users(auth)
-            } else {
-                let roles: Vec<Role> = auth.shown_roles().into_iter().map(Cow::into_owned).collect();
-                Document::roles(&roles)
-            }))
+            let roles: Vec<Role> = published
+                .view
+                .auth()
+                .shown_roles()
+                .into_iter()
+                .map(Cow::into_owned)
+                .collect();
+            Ok(Reply::with_document(Document::roles(&roles)))
         }
     };
-    finish(app, reply)
+    let reservation = match (reserved, &reply) {
+        (Some(reserved), _) => reserved,
+        (
+            None,
+            Ok(Reply {
+                document: Some(document),
+                ..
+            }),
+        ) => account.reserve(document.len()).await,
+        (None, _) => Reservation::Free,
+    };
+    finish(app, reply, reservation)
 }
 
 fn target(request: &Request, prefix: &[u8]) -> Result<Target, Refused> {
@@ -138,15 +167,18 @@ fn target(request: &Request, prefix: &[u8]) -> Result<Target, Refused> {
 }
 
 /// Roles that are not there are left out.
-fn all_users(auth: &Auth) -> Document {
+fn all_users(auth: &Auth) -> Result<Reply, Refused> {
     let with_roles = auth.shown_users().map(|user| {
         let names = user.roles.iter().flatten();
         let roles = names.filter_map(|role| auth.role(role)).map(Cow::into_owned);
         let roles: Vec<Role> = roles.collect();
         (user.name, roles)
     });
-    let users: Vec<(String, Vec<Role>)> = with_roles.collect();
-    Document::users(&users)
+    Document::users(with_roles, MAX_USER_LIST_BYTES)
+        .map(Reply::with_document)
+        .ok_or(Refused::AuthDocument(
+            "auth: the list of users with their roles exceeds 16 MiB: list the users through v3",
+        ))
 }
 
 async fn user(app: &App, name: String, request: Request) -> Result<Reply, Refused> {
@@ -308,13 +340,13 @@ fn missing(text: &str) -> Refused {
     Refused::Failed(bad(code::AUTH_NOT_FOUND, text).into())
 }
 
-fn finish(app: &App, reply: Result<Reply, Refused>) -> Response {
+fn finish(app: &App, reply: Result<Reply, Refused>, reservation: Reservation) -> Response {
     let reply = match reply {
         Ok(reply) => reply,
         Err(refused) => return refuse(app, refused, true),
     };
     let document = reply.document.map(Document::into_bytes).unwrap_or_default();
-    let mut response = Response::new(Body::from(document));
+    let mut response = Response::new(Body::from(reservation.attach(document)));
     *response.status_mut() = reply.status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

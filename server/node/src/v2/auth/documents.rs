@@ -121,10 +121,24 @@ impl Document {
     }
 
     /// All users with their roles in full.
-    pub(super) fn users(users: &[(String, Vec<Role>)]) -> Document {
-        let mut out = b"{\"users\":".to_vec();
-        write_all(&mut out, users, |out, (name, roles)| write_user(out, name, roles));
-        Document::end(out)
+    pub(super) fn users(
+        users: impl Iterator<Item = (String, Vec<Role>)>,
+        max_bytes: usize,
+    ) -> Option<Document> {
+        let (mut out, mut separator) = (b"{\"users\":".to_vec(), b'[');
+        for (name, roles) in users {
+            out.push(std::mem::replace(&mut separator, b','));
+            write_user(&mut out, &name, &roles);
+            if out.len() > max_bytes {
+                return None;
+            }
+        }
+        out.extend_from_slice(if separator == b'[' { b"null" } else { b"]" });
+        Some(Document::end(out))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
     }
 
     pub(super) fn role(role: &Role) -> Document {

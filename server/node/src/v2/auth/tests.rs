@@ -125,10 +125,13 @@ fn documents_are_written_as_by_go() {
     let shown = r#"{"role":"r","permissions":{"kv":{"read":["/x/*"],"write":null}}}"#;
     assert_eq!(text(Document::role(&role)), format!("{shown}\n"));
     assert_eq!(text(Document::user("u", &[])), "{\"user\":\"u\"}\n");
-    assert_eq!(text(Document::users(&[])), "{\"users\":null}\n");
+    assert_eq!(
+        text(Document::users(std::iter::empty(), 0).unwrap()),
+        "{\"users\":null}\n"
+    );
     let users = [("u".to_owned(), vec![role])];
     assert_eq!(
-        text(Document::users(&users)),
+        text(Document::users(users.into_iter(), usize::MAX).unwrap()),
         format!("{{\"users\":[{{\"user\":\"u\",\"roles\":[{shown}]}}]}}\n")
     );
 }
